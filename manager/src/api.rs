@@ -14,6 +14,7 @@ mod rollout;
 mod secrets_configs;
 mod server;
 mod services;
+mod stack_history;
 mod stacks;
 mod tokens;
 mod view;

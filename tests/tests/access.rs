@@ -35,7 +35,9 @@ enum Outcome {
 }
 
 fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Outcome {
-    if server == Peer::Worker && ["NodeCa", "Dispatcher", "Raft", "Control"].contains(&service) {
+    if server == Peer::Worker
+        && ["NodeCa", "Dispatcher", "Raft", "Stacks", "Control"].contains(&service)
+    {
         return Outcome::NotServed;
     }
     let is_allowed = match service {
@@ -45,7 +47,8 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         }
         "Raft" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" => client == Peer::Manager,
-        "Lock" => false,
+        "Stacks" => client == Peer::Manager,
+        "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };
     if is_allowed { Outcome::Allowed } else { Outcome::Denied }

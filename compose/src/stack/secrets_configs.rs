@@ -178,6 +178,7 @@ fn declared(
         spec: Some(spec),
         external: external.unwrap_or(false),
         data,
+        keep_data: false,
     };
     DeclaredPayload { payload, file, unset }
 }

@@ -174,7 +174,9 @@ impl Control {
                         self.settled.remove(&service);
                     }
                 }
-                Object::Payload(_) | Object::Revision(_) => self.has_old_payloads = true,
+                Object::Payload(_) | Object::Revision(_) | Object::StackRevision(_) => {
+                    self.has_old_payloads = true;
+                }
                 _ => {}
             }
         }

@@ -19,6 +19,7 @@ mod writers;
 
 pub use error::DeployError;
 pub use label::STACK_LABEL;
+pub(crate) use label::STACK_LABELS;
 pub use network_attachments::lan_port_warning;
 pub use routes::RouteProblem;
 pub use service::{

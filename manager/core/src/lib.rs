@@ -24,6 +24,7 @@ pub mod revision;
 pub mod scheduler;
 pub mod secrets_configs;
 pub mod settings;
+pub mod stack_history;
 pub mod standalone_container;
 pub mod store;
 pub mod volume;

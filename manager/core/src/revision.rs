@@ -220,7 +220,7 @@ fn without_replicas(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
-fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
+pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
     let mode = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut());
     match mode {
         Some(Mode::Replicated(mode)) => mode.replicas = replicas,
@@ -316,7 +316,9 @@ pub fn needed_by(store: &Store, key: Key) -> BTreeSet<String> {
 /// can no longer be restored.
 pub fn delete_referencing(store: &Store, gone: &BTreeSet<Key>, changes: &mut Changes) {
     let users: BTreeSet<Key> = gone.iter().flat_map(|key| store.users(*key)).collect();
-    for user in users.into_iter().filter(|user| matches!(user, Key::Revision(_))) {
+    for user in
+        users.into_iter().filter(|user| matches!(user, Key::Revision(_) | Key::StackRevision(_)))
+    {
         if let Some(revision) = store.object(user) {
             changes.delete(&revision);
         }

@@ -18,6 +18,7 @@ mod kind;
 mod object;
 mod reference;
 mod routes;
+mod stack_revision;
 mod token;
 mod unique_keys;
 mod volume;
@@ -42,6 +43,7 @@ pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
     Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
+pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;
 pub use unique_keys::Claim;
 pub use volume::Volume;
@@ -361,11 +363,15 @@ impl Store {
                     return Err(Conflict::Stale { key, expected, found: 0 });
                 };
                 check_version(&old, expected)?;
-                if let Key::Service(id) = key {
-                    let owned: Vec<_> = self.revisions(id).cloned().map(Object::Revision).collect();
-                    owned.iter().for_each(|revision| self.remove(revision));
-                    events.extend(owned.into_iter().map(Event::Deleted));
-                }
+                let owned: Vec<_> = match key {
+                    Key::Service(id) => self.revisions(id).cloned().map(Object::Revision).collect(),
+                    Key::Stack(id) => {
+                        self.stack_revisions(id).cloned().map(Object::StackRevision).collect()
+                    }
+                    _ => Vec::new(),
+                };
+                owned.iter().for_each(|revision| self.remove(revision));
+                events.extend(owned.into_iter().map(Event::Deleted));
                 self.remove(&old);
                 events.push(Event::Deleted(old));
             }

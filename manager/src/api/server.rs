@@ -38,6 +38,7 @@ macro_rules! services {
 services! {
     audit_server::AuditServer,
     control_server::ControlServer,
+    stacks_server::StacksServer,
     tokens_server::TokensServer,
 }
 

@@ -1,62 +1,226 @@
-//! Control API handlers for deploying and removing stacks.
+//! Handlers that deploy, plan, roll back and remove stacks.
 
-use shoal_core::deploy::{DeployError, WriterOptions};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use shoal_core::clock_random::Context;
+use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
+use shoal_core::stack_history::{self, Cause};
+use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
-    DeployStackRequest, DeployStackResponse, RemoveStackRequest, RemoveStackResponse,
-    RenamedService,
+    AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
+    RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse, StackSource,
 };
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::error::{deploy_status, not_found, with_source_path};
+use super::stack_history::find_revision;
 use super::{Api, secrets_configs};
+use crate::raft::ProposeError;
+use crate::random;
+
+/// Limits the plans that are computed at once, because each runs the scheduler.
+static PLANS: Semaphore = Semaphore::const_new(1);
+
+/// A change to a whole stack, which can be committed or planned.
+pub(super) enum StackChange {
+    Deploy(Box<DeployStackRequest>),
+    Rollback { target: Arc<StackRevision>, expected: u64 },
+}
+
+impl StackChange {
+    fn stack(&self) -> &str {
+        match self {
+            Self::Deploy(request) => request.spec.as_ref().map_or("", |spec| &spec.name),
+            Self::Rollback { target, .. } => &target.snapshot.name,
+        }
+    }
+
+    fn source(&self) -> Option<&StackSource> {
+        match self {
+            Self::Deploy(request) => request.source.as_ref(),
+            Self::Rollback { target, .. } => target.source.as_ref(),
+        }
+    }
+
+    fn origin(&self) -> String {
+        match self {
+            Self::Deploy(_) => "deployed".to_owned(),
+            Self::Rollback { target, .. } => {
+                format!("rolled back to revision {}", target.id.number)
+            }
+        }
+    }
+
+    fn decide(
+        &self,
+        store: &Store,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<DeploySummary, Status> {
+        match self {
+            Self::Deploy(request) => decide_deploy(store, request, context, changes),
+            Self::Rollback { target, expected } => {
+                check_revision(store, self.stack(), Some(*expected))?;
+                let mut summary = stack_history::roll_back(store, target, context, changes)
+                    .map_err(deploy_status)?;
+                let warnings =
+                    deploy::check_writers(store, WriterOptions::default(), context, changes);
+                summary.warnings.extend(warnings.map_err(deploy_status)?);
+                Ok(summary)
+            }
+        }
+    }
+}
+
+fn decide_deploy(
+    store: &Store,
+    request: &DeployStackRequest,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, Status> {
+    let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
+    check_revision(store, &spec.name, request.expected_revision)?;
+    let options = WriterOptions {
+        replicas: request.volume_replicas(),
+        relocate_paths: request.relocate_paths,
+    };
+    let to_status =
+        |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
+    let mut summary = deploy::deploy_stack(store, spec.clone(), request.prune, context, changes)
+        .map_err(to_status)?;
+    let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
+    summary.warnings.splice(..0, warnings);
+    for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
+        let login = request.registry_auths.get(&service.name);
+        registry_auth::set_for_service(store, &service.name, login, context, changes);
+    }
+    Ok(summary)
+}
+
+fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<(), Status> {
+    let found = store.stack_by_name(name).map_or(0, |stack| stack.revision);
+    match expected {
+        Some(expected) if expected != found => Err(Status::aborted(format!(
+            "stack {name} is at revision {found}, but revision {expected} was expected; review \
+             its history and try again"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn conflict_status(conflict: Conflict) -> Status {
+    ProposeError::Conflict(conflict).into()
+}
+
+fn response(
+    store: &Store,
+    name: &str,
+    summary: DeploySummary,
+    undo: Option<u64>,
+) -> Result<DeployStackResponse, Status> {
+    let stack = lookup::stack(store, name).map_err(not_found)?;
+    let active = store.stack_services(stack.id).filter(|service| {
+        let name = &service.spec.name;
+        !service.removing && !summary.orphaned.contains(name) && !stack.spec.inactive.contains(name)
+    });
+    let awaited = active.map(|service| AwaitedService {
+        id: service.id.to_string(),
+        name: service.spec.name.clone(),
+        spec_version: service.spec_version,
+        job_iteration: service.job.iteration,
+        since: Some(stack.meta.updated_at),
+        // An update that was paused earlier fails the deploy too: the service does not match it.
+        paused: false,
+    });
+    let awaited = awaited.collect();
+    let renamed = summary.renamed.into_iter().map(|(from, to)| RenamedService { from, to });
+    Ok(DeployStackResponse {
+        stack: Some((&**stack).into()),
+        services: store.stack_services(stack.id).map(|service| (&**service).into()).collect(),
+        created: summary.created,
+        updated: summary.updated,
+        removed: summary.removed,
+        warnings: summary.warnings,
+        orphaned_services: summary.orphaned,
+        renamed: renamed.collect(),
+        previous_revision: undo.unwrap_or(0),
+        awaited,
+        urls: shoal_core::ingress::stack_urls(store, stack.id),
+    })
+}
 
 impl Api {
     pub(super) async fn deploy(
         &self,
-        request: DeployStackRequest,
+        mut request: DeployStackRequest,
     ) -> Result<DeployStackResponse, Status> {
-        let options = WriterOptions {
-            replicas: request.volume_replicas(),
-            relocate_paths: request.relocate_paths,
+        if let Some(spec) = &request.spec {
+            // A newly created volume takes a moment to be reported.
+            self.await_report(|store| deploy::missing_volume(store, spec).is_none()).await;
+        }
+        let warning = stack_history::limit_source(&mut request.source);
+        let mut deployed = self.commit_stack(StackChange::Deploy(Box::new(request))).await?;
+        deployed.warnings.extend(warning);
+        Ok(deployed)
+    }
+
+    pub(super) async fn handle_rollback_stack(
+        &self,
+        request: RollbackStackRequest,
+    ) -> Result<RollbackStackResponse, Status> {
+        let store = self.store().await?;
+        let stack = lookup::stack(&store, &request.stack).map_err(not_found)?;
+        let number = match (request.revision, stack.revision) {
+            (0, ..=1) => {
+                let message = format!("stack {} has no earlier revision", request.stack);
+                return Err(Status::failed_precondition(message));
+            }
+            (0, current) => current - 1,
+            (number, _) => number,
         };
-        let DeployStackRequest { spec, prune, registry_auths, .. } = request;
-        let spec = spec.unwrap_or_default();
-        let name = spec.name.clone();
-        // A newly created volume takes a moment to be reported.
-        self.await_report(|store| deploy::missing_volume(store, &spec).is_none()).await;
-        let to_status =
-            |error: DeployError| with_source_path(error.source_path(&spec), deploy_status(error));
-        let ((deployed, warnings), store) = self
-            .change(|store, context, changes| {
-                let deployed = deploy::deploy_stack(store, spec.clone(), prune, context, changes)
-                    .map_err(to_status)?;
-                let warnings =
-                    deploy::check_writers(store, options, context, changes).map_err(to_status)?;
-                for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
-                    let login = registry_auths.get(&service.name);
-                    registry_auth::set_for_service(store, &service.name, login, context, changes);
-                }
-                Ok((deployed, warnings))
-            })
-            .await?;
-        let stack = lookup::stack(&store, &name).map_err(not_found)?;
-        let services = store.stack_services(stack.id).map(|service| (&**service).into());
-        Ok(DeployStackResponse {
-            stack: Some((&**stack).into()),
-            services: services.collect(),
-            created: deployed.created,
-            updated: deployed.updated,
-            removed: deployed.removed,
-            warnings: [warnings, deployed.warnings].concat(),
-            orphaned_services: deployed.orphaned,
-            renamed: deployed
-                .renamed
-                .into_iter()
-                .map(|(from, to)| RenamedService { from, to })
-                .collect(),
-        })
+        let change = StackChange::Rollback {
+            target: Arc::clone(find_revision(&store, stack, number)?),
+            expected: request.expected_revision.unwrap_or(stack.revision),
+        };
+        let (plan, deployed) = match request.dry_run {
+            true => (self.plan_stack_change(change).await?.plan, None),
+            false => (None, Some(self.commit_stack(change).await?)),
+        };
+        Ok(RollbackStackResponse { restored_revision: number, deployed, plan })
+    }
+
+    async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
+        let origin = change.origin();
+        let cause = Cause { origin: &origin, author: self.author(), source: change.source() };
+        let committed = self.change(|store, context, changes| {
+            let summary = change.decide(store, context, changes)?;
+            let undo = stack_history::record(store, change.stack(), cause, context, changes);
+            Ok((summary, undo.map_err(conflict_status)?))
+        });
+        let ((summary, undo), store) = committed.await?;
+        response(&store, change.stack(), summary, undo)
+    }
+
+    pub(super) async fn plan_stack_change(
+        &self,
+        change: StackChange,
+    ) -> Result<PlanStackResponse, Status> {
+        let permit = PLANS.acquire().await;
+        let (api, store) = (self.clone(), self.store().await?);
+        let planned = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let (mut random, mut changes) = (random::bits, Changes::default());
+            let context = &mut Context { now: SystemTime::now(), random: &mut random };
+            let summary = change.decide(&store, context, &mut changes)?;
+            api.authorize_changes(&store, &mut changes)?;
+            stack_history::plan(&store, change.stack(), change.source(), summary, context, &changes)
+                .map_err(conflict_status)
+        });
+        planned.await.map_err(|_| Status::unavailable("the manager is shutting down"))?
     }
 
     pub(super) async fn handle_remove_stack(

@@ -9,6 +9,7 @@ use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::lock_client::LockClient;
+use shoal_proto::v1::stacks_client::StacksClient;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use tonic::{Request, Status};
 
@@ -32,6 +33,8 @@ pub struct Client {
     pub control: ControlClient<Transport>,
     /// Unlocks a locked manager.
     pub lock: LockClient<Transport>,
+    /// Stack plans, history and rollback.
+    pub stacks: StacksClient<Transport>,
     /// The image API.
     pub images: ImagesClient<Transport>,
     /// The node's containers.
@@ -55,6 +58,7 @@ impl Client {
             is_remote: true,
             control: client!(ControlClient),
             lock: client!(LockClient),
+            stacks: client!(StacksClient),
             images: client!(ImagesClient),
             containers: client!(ContainersClient),
             volumes: client!(VolumesClient),

@@ -24299,7 +24299,7 @@ impl ::prost::Name for ProxyUpdate {
 /// Selects a stack.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStackRequest {
-    /// Stack name or ID.
+    /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
 }
@@ -24336,7 +24336,7 @@ impl ::prost::Name for GetStackResponse {
 /// Selects the revisions to list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListStackRevisionsRequest {
-    /// Stack name or ID. Empty for all stacks.
+    /// Stack name. Empty for all stacks.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     /// Maximum number of revisions. Defaults to 100.
@@ -24411,7 +24411,7 @@ impl ::prost::Name for StackRevisionSummary {
 /// Selects a revision.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStackRevisionRequest {
-    /// Stack name or ID.
+    /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     /// Revision number. Defaults to the latest.
@@ -24613,7 +24613,7 @@ impl ::prost::Name for PlanStackResponse {
 /// Selects the revision to restore.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackStackRequest {
-    /// Stack name or ID.
+    /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     /// Revision to restore. Defaults to the revision before the latest.

@@ -7,13 +7,14 @@ use shoal_proto::v1::{Mount, PayloadKind, StackSpec};
 
 /// The label that names the stack of an object.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
-const LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.project"];
+/// The labels that every object of a stack has.
+pub(crate) const STACK_LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.project"];
 
 /// Labels every object that the stack creates with the stack name. External objects are left
 /// unchanged.
 pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
     let name = stack.name.clone();
-    let own = || LABELS.map(|label| (label.to_owned(), name.clone()));
+    let own = || STACK_LABELS.map(|label| (label.to_owned(), name.clone()));
     let networks = stack.networks.iter_mut().filter(|network| !network.external);
     networks.filter_map(|network| network.spec.as_mut()).for_each(|spec| spec.labels.extend(own()));
     let payloads = stack.payloads.iter_mut().filter(|payload| !payload.external);
@@ -49,9 +50,10 @@ mod tests {
     use crate::testing::{declared, stack_spec};
 
     fn has<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> bool {
-        let own =
-            |(label, name): &(&String, &String)| LABELS.contains(&label.as_str()) && *name == "app";
-        labels.into_iter().filter(own).count() == LABELS.len()
+        let own = |(label, name): &(&String, &String)| {
+            STACK_LABELS.contains(&label.as_str()) && *name == "app"
+        };
+        labels.into_iter().filter(own).count() == STACK_LABELS.len()
     }
 
     #[test]

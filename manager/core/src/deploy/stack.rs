@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::v1::{PayloadKind, PortSpec, ServiceSpec, StackSpec};
+use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec};
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
 use super::conflicts::check_container_name;
@@ -15,7 +15,7 @@ use super::{
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
 use crate::network::recreate;
-use crate::store::{Changes, Meta, Network, Service, Stack, Store, Task, container_name};
+use crate::store::{Changes, Meta, Network, Payload, Service, Stack, Store, Task, container_name};
 use crate::volume_operation::backup;
 use crate::{network, orchestrator, revision, secrets_configs};
 
@@ -79,7 +79,9 @@ pub fn deploy_stack(
     deployed.warnings.extend(warnings);
     let mut spec = spec;
     // Payload data is stored in separate objects.
-    spec.payloads.iter_mut().for_each(|declared| declared.data.clear());
+    for declared in &mut spec.payloads {
+        (declared.data, declared.keep_data) = (Vec::new(), !declared.external);
+    }
     match old {
         None => changes.create(
             context,
@@ -222,31 +224,47 @@ impl StackPass<'_, '_, '_> {
                     let (kind, stack) = (kind_name(kind), self.spec.name.clone());
                     return Err(DeployError::NotInStack { kind, name, stack });
                 }
-                Some(newest) if *newest.data == *declared.data && *newest.spec == spec => newest.id,
-                _ => {
-                    match secrets_configs::check(&spec, &declared.data) {
-                        // Compose projects use empty files for optional secrets.
-                        Err(secrets_configs::PayloadError::Empty {
-                            kind: PayloadKind::Secret | PayloadKind::Config,
-                            ..
-                        }) => {}
-                        checked => checked?,
-                    }
-                    let stack = Some(self.stack).filter(|_| kind != PayloadKind::Files);
-                    let data = &declared.data;
-                    secrets_configs::add_version(
-                        self.store,
-                        spec,
-                        data,
-                        stack,
-                        self.context,
-                        self.changes,
-                    )
+                Some(newest) if declared.keep_data => self.payload_version(spec, &newest.data)?,
+                None if declared.keep_data => {
+                    return Err(secrets_configs::PayloadError::Missing { kind, name }.into());
                 }
+                _ => self.payload_version(spec, &declared.data)?,
             };
             ids.insert((kind, declared.key.clone()), (id, name));
         }
         Ok(ids)
+    }
+
+    /// Makes `data` the newest version of a payload. A retained version with the same data is
+    /// reused, so that a rollback does not replace the tasks that still have it.
+    fn payload_version(
+        &mut self,
+        spec: PayloadSpec,
+        data: &[u8],
+    ) -> Result<PayloadId, DeployError> {
+        let (store, kind) = (self.store, spec.kind());
+        let newest = store.newest_payload(kind, &spec.name).map_or(0, |newest| newest.number);
+        let same = store
+            .payload_versions(kind, &spec.name)
+            .rfind(|one| *one.data == *data && *one.spec == spec)
+            .cloned();
+        if let Some(same) = same {
+            if same.number != newest {
+                self.changes
+                    .update(self.context, Payload { number: newest + 1, ..(*same).clone() });
+            }
+            return Ok(same.id);
+        }
+        match secrets_configs::check(&spec, data) {
+            // Compose projects use empty files for optional secrets.
+            Err(secrets_configs::PayloadError::Empty {
+                kind: PayloadKind::Secret | PayloadKind::Config,
+                ..
+            }) => {}
+            checked => checked?,
+        }
+        let stack = Some(self.stack).filter(|_| kind != PayloadKind::Files);
+        Ok(secrets_configs::add_version(store, spec, data, stack, self.context, self.changes))
     }
 
     fn services(

@@ -366,21 +366,18 @@ pub struct RequiredImages {
 }
 
 impl RequiredImages {
-    /// Collects the images of all services that are not being removed.
+    /// Collects the images of all services and of their revisions.
     #[must_use]
     pub fn from_store(store: &Store) -> Self {
         let mut needed = Self::default();
-        for service in store.services().filter(|service| !service.removing) {
-            let kept = store.revisions(service.id).map(|revision| &revision.spec);
-            for spec in kept.chain([&service.spec]) {
-                let task = spec.task.as_ref();
-                let container = task.and_then(|task| task.container.as_ref());
-                let Some(container) = container else { continue };
-                let mounts = container.mounts.iter();
-                let mounted = mounts.filter(|mount| mount.r#type() == MountType::Image);
-                let names = mounted.map(|mount| &mount.source).chain([&container.image]);
-                names.for_each(|name| needed.add(name));
-            }
+        for spec in store.retained_specs() {
+            let task = spec.task.as_ref();
+            let container = task.and_then(|task| task.container.as_ref());
+            let Some(container) = container else { continue };
+            let mounts = container.mounts.iter();
+            let mounted = mounts.filter(|mount| mount.r#type() == MountType::Image);
+            let names = mounted.map(|mount| &mount.source).chain([&container.image]);
+            names.for_each(|name| needed.add(name));
         }
         needed
     }

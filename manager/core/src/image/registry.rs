@@ -73,10 +73,7 @@ fn tagged(tag: &Payload) -> Option<String> {
 /// Returns the image digests that services are pinned to. Names are ignored, because a registry may
 /// have several host names.
 fn used(store: &Store) -> BTreeSet<&str> {
-    let specs = store.services().flat_map(|service| {
-        store.revisions(service.id).map(|revision| &revision.spec).chain([&service.spec])
-    });
-    let images = specs.filter_map(|spec| {
+    let images = store.retained_specs().filter_map(|spec| {
         let container = spec.task.as_ref()?.container.as_ref()?;
         container.image.split_once('@').map(|(_, digest)| digest)
     });

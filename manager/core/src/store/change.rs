@@ -8,7 +8,7 @@ use shoal_proto::v1::{HistoryEntry, NodeDescription, NodeStatus, TaskStatus, Vol
 use shoal_proto::{NodeId, TaskId};
 
 use super::kind::{Key, Object};
-use super::object::{Meta, Service, Task};
+use super::object::{Meta, Service, Stack, Task};
 use super::unique_keys::Claim;
 use crate::clock_random::Context;
 
@@ -227,6 +227,14 @@ impl Changes {
             Change::Put { object: Object::Service(service), .. } if service.spec.name == name => {
                 Some(Arc::make_mut(service))
             }
+            _ => None,
+        })
+    }
+
+    /// Returns the pending write of a stack for further modification, if there is one.
+    pub(crate) fn stack_mut(&mut self) -> Option<&mut Stack> {
+        self.list.iter_mut().find_map(|change| match change {
+            Change::Put { object: Object::Stack(stack), .. } => Some(Arc::make_mut(stack)),
             _ => None,
         })
     }

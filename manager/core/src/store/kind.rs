@@ -20,6 +20,7 @@ use super::convert::ConvertError;
 use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
+use super::stack_revision::{StackRevision, StackRevisionId};
 use super::token::Token;
 use super::volume::Volume;
 
@@ -195,6 +196,8 @@ kinds! {
     Network(one: NetworkId = one.id) networks "network ";
     /// A version of a secret or config.
     Payload(one: PayloadId = one.id) payloads "payload ";
+    /// A revision of a stack.
+    StackRevision(one: StackRevisionId = one.id) stack_revisions "stack revision ";
     /// A service.
     Service(one: ServiceId = one.id) services "service ";
     /// A revision of a service's spec.

@@ -567,7 +567,7 @@ pub struct Stack {
     pub meta: Meta,
     /// The most recently deployed spec.
     pub spec: Arc<StackSpec>,
-    /// Deployment number, starting at 1.
+    /// Number of the latest revision, starting at 1.
     pub revision: u64,
     /// Whether the stack is being removed. It is deleted after its services.
     pub removing: bool,

@@ -31,6 +31,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Key> {
         Object::Revision(revision) => {
             spec(&revision.spec).chain([Key::Service(revision.id.service)]).collect()
         }
+        Object::StackRevision(revision) => revision.references(),
         Object::Task(task) => {
             let own = [Some(Key::Service(task.service)), task.node.map(Key::Node)];
             // A terminated task no longer references its networks and payloads.

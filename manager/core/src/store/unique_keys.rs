@@ -119,7 +119,7 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
             one.networks.iter().map(|held| address(held.network, held.address.addr())).collect()
         }
         Object::Volume(volume) => vec![name(ObjectKind::Volume, &volume.unique_name())],
-        Object::Cluster(_) | Object::Revision(_) => Vec::new(),
+        Object::Cluster(_) | Object::Revision(_) | Object::StackRevision(_) => Vec::new(),
     }
 }
 

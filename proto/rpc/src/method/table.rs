@@ -18,7 +18,9 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Images", IMAGES),
     ("shoal.v1.Lock", LOCK),
     ("shoal.v1.NodeCa", NODE_CA),
+    ("shoal.v1.Projects", PROJECTS),
     ("shoal.v1.Raft", RAFT),
+    ("shoal.v1.Stacks", STACKS),
     ("shoal.v1.Tokens", TOKENS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
@@ -159,6 +161,21 @@ const IMAGES: &[Method] = &[
 const LOCK: &[Method] = &[rpc("Unlock", LocalOperator, Local)];
 
 const NODE_CA: &[Method] = &[rpc("GetRoot", Join, Manager), rpc("IssueCertificate", Join, Manager)];
+
+const PROJECTS: &[Method] = &[
+    rpc("ValidateProject", LocalOperator, Local).deployer(),
+    rpc("PlanProject", LocalOperator, Local).deployer(),
+    rpc("DeployProject", LocalOperator, Local).deployer(),
+];
+
+const STACKS: &[Method] = &[
+    rpc("GetStack", Operator, Manager).viewer(),
+    rpc("ListStackRevisions", Operator, Manager).viewer(),
+    rpc("GetStackRevision", Operator, Manager).deployer(),
+    rpc("PlanStack", Operator, Manager).deployer(),
+    rpc("RollbackStack", Operator, Leader).deployer(),
+    rpc("GetDeployState", Operator, Manager).deployer(),
+];
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 

@@ -1,0 +1,165 @@
+//! Stack revisions, rollback and plans.
+//!
+//! All three work on snapshots, which describe what a stack runs as a deployable spec. A revision
+//! stores a snapshot, a rollback deploys it, and a plan compares the snapshots before and after a
+//! change set that is never committed.
+
+mod diff;
+mod fields;
+mod plan;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use prost::Message;
+use shoal_proto::v1::{Author, ComposeProject, ObjectDiff, StackSource, StackSpec};
+
+pub use plan::plan;
+
+use crate::clock_random::Context;
+use crate::deploy::{DeployError, DeploySummary, deploy_stack};
+use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};
+
+/// Maximum number of revisions kept per stack, including the current revision.
+pub const MAX_REVISIONS: usize = 10;
+/// Maximum size in bytes of the source that is stored with a revision.
+pub const MAX_SOURCE_BYTES: usize = 1 << 20;
+
+/// The circumstances of a change to a stack.
+#[derive(Debug, Clone, Copy)]
+pub struct Cause<'a> {
+    /// The operation, such as "deployed".
+    pub origin: &'a str,
+    /// The requesting user.
+    pub author: Option<&'a Author>,
+    /// The compose source.
+    pub source: Option<&'a StackSource>,
+}
+
+/// Adds a revision for the deploy in `changes`, unless it alters neither the stack nor its source.
+/// Returns the revision that undoes the deploy, if there is anything to undo.
+///
+/// # Errors
+/// Fails if `changes` cannot be applied to `store`.
+pub fn record(
+    store: &Store,
+    name: &str,
+    cause: Cause<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<Option<u64>, Conflict> {
+    let next = applied(store, changes)?;
+    let Some(stack) = next.stack_by_name(name) else { return Ok(None) };
+    let (old, last) = (store.stack(stack.id), store.stack_revisions(stack.id).next_back());
+    let (before, after) = (snapshot::take(store, name), snapshot::take(&next, name));
+    let is_changed = !diff::is_empty(&before, &after);
+    let mut number = old.map_or(0, |old| old.revision);
+    let mut added = Vec::new();
+    // Without this revision, undoing the deploy would also undo earlier updates of single services.
+    if let Some(old) = old.filter(|_| is_changed && !before.services.is_empty())
+        && last.is_none_or(|last| snapshot::has_drifted(&last.snapshot, &before))
+    {
+        let source = last.and_then(|last| last.source.as_ref());
+        let cause = Cause { origin: "changed between deploys", author: None, source };
+        let recorded = last.map_or(&before, |last| &last.snapshot);
+        number += 1;
+        added.push(revision(old, number, recorded, &before, cause));
+    }
+    let undo = (is_changed && !before.services.is_empty()).then_some(number);
+    let equal = last.filter(|last| {
+        !is_changed
+            && last.id.number == number
+            && diff::is_empty(&last.snapshot, &after)
+            && (cause.source.is_none() || project(cause.source) == project(last.source.as_ref()))
+    });
+    match equal {
+        Some(last) if cause.source.is_some() && cause.source != last.source.as_ref() => {
+            let source = cause.source.cloned();
+            changes.update(context, StackRevision { source, ..(**last).clone() });
+        }
+        Some(_) => {}
+        None => {
+            number += 1;
+            added.push(revision(stack, number, &before, &after, cause));
+        }
+    }
+    for expired in store.stack_revisions(stack.id).rev().skip(MAX_REVISIONS - added.len()) {
+        changes.delete(&Object::StackRevision(Arc::clone(expired)));
+    }
+    added.into_iter().for_each(|revision| changes.create(context, revision));
+    if let Some(stack) = changes.stack_mut() {
+        stack.revision = number;
+    }
+    Ok(undo)
+}
+
+/// Drops the project from a source that is too large to store. Returns a warning in that case.
+pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
+    let large = source.take_if(|source| source.encoded_len() > MAX_SOURCE_BYTES)?;
+    let rest = StackSource { project: None, ..large };
+    *source = (rest.encoded_len() <= MAX_SOURCE_BYTES).then_some(rest);
+    let limit = MAX_SOURCE_BYTES >> 20;
+    Some(format!("the compose source is not stored, because it exceeds {limit} MiB"))
+}
+
+/// Records the changes that return a stack to `revision`.
+///
+/// # Errors
+/// Fails like a deploy, for example if another service has taken one of the revision's ports.
+pub fn roll_back(
+    store: &Store,
+    revision: &StackRevision,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, DeployError> {
+    let spec = snapshot::with_data(store, &revision.snapshot);
+    let summary = deploy_stack(store, spec, true, context, changes)?;
+    // The next deploy must not take services from other compose files for deleted services.
+    if let Some(stack) = changes.stack_mut() {
+        Arc::make_mut(&mut stack.spec).services.retain(|service| {
+            service.spec.as_ref().is_some_and(|spec| !revision.undeclared.contains(&spec.name))
+        });
+    }
+    Ok(summary)
+}
+
+/// Returns the differences between two revisions. `None` stands for an empty stack.
+#[must_use]
+pub fn compare(old: Option<&StackRevision>, new: &StackRevision) -> Vec<ObjectDiff> {
+    let empty = StackSpec::default();
+    let sources = [old.and_then(|old| old.source.as_ref()), new.source.as_ref()];
+    diff::between(old.map_or(&empty, |old| &old.snapshot), &new.snapshot, sources)
+}
+
+fn project(source: Option<&StackSource>) -> Option<&ComposeProject> {
+    source?.project.as_ref()
+}
+
+fn applied(store: &Store, changes: &Changes) -> Result<Store, Conflict> {
+    let mut next = store.clone();
+    next.apply(store.version() + 1, changes.as_slice().to_vec())?;
+    Ok(next)
+}
+
+fn revision(
+    stack: &Stack,
+    number: u64,
+    before: &StackSpec,
+    after: &StackSpec,
+    cause: Cause<'_>,
+) -> StackRevision {
+    let (all, declared) = (diff::services(after), diff::services(&stack.spec));
+    let undeclared = all.into_keys().filter(|name| !declared.contains_key(name));
+    StackRevision {
+        id: StackRevisionId { stack: stack.id, number },
+        meta: Meta::default(),
+        snapshot: after.clone(),
+        undeclared: undeclared.map(str::to_owned).collect(),
+        source: cause.source.cloned(),
+        author: cause.author.cloned(),
+        origin: cause.origin.to_owned(),
+        description: diff::describe(before, after),
+    }
+}

@@ -1,0 +1,193 @@
+//! Compares two snapshots of a stack, without revealing secrets.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::v1::{
+    DiffAction, FieldDiff, NetworkSpec, ObjectDiff, PayloadKind, PayloadSpec, ServiceSpec,
+    StackSource, StackSpec, StackVolume,
+};
+
+use super::fields::{self, Field, Fields};
+
+/// Stands for a value that must not be shown.
+const HIDDEN: &str = "(hidden)";
+/// Parts of the names of variables whose values are masked wherever they were interpolated.
+const SENSITIVE_WORDS: [&str; 6] = ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "AUTH"];
+/// Minimum length of such a value. Shorter values would match unrelated text.
+const MIN_MASKED_LEN: usize = 4;
+/// Maximum number of such values, each of which is searched for in every field.
+const MAX_MASKED_VALUES: usize = 256;
+/// Maximum number of names per action in a description.
+const MAX_DESCRIBED: usize = 5;
+
+/// An object of a snapshot.
+#[derive(Clone, Copy, PartialEq)]
+enum Part<'a> {
+    Service(&'a ServiceSpec),
+    Network(&'a NetworkSpec),
+    Volume(&'a StackVolume),
+    Payload { spec: &'a PayloadSpec, version: &'a str },
+}
+
+impl Part<'_> {
+    fn fields(self) -> Fields {
+        match self {
+            Self::Service(spec) => fields::of(spec),
+            Self::Network(spec) => fields::of(spec),
+            Self::Volume(volume) => fields::of(volume),
+            Self::Payload { spec, version } => {
+                let mut fields = fields::of(spec);
+                fields.insert("data".to_owned(), Field::hidden(version));
+                fields
+            }
+        }
+    }
+}
+
+/// An object that differs between two snapshots.
+struct Difference<'a> {
+    kind: &'static str,
+    name: &'a str,
+    old: Option<Part<'a>>,
+    new: Option<Part<'a>>,
+}
+
+impl Difference<'_> {
+    fn action(&self) -> DiffAction {
+        match (self.old, self.new) {
+            (None, _) => DiffAction::Create,
+            (_, None) => DiffAction::Remove,
+            _ => DiffAction::Update,
+        }
+    }
+
+    fn fields(&self, secrets: &[&str]) -> Vec<FieldDiff> {
+        let Some(new) = self.new.map(Part::fields) else { return Vec::new() };
+        let old = self.old.map(Part::fields).unwrap_or_default();
+        let show = |field: &Field| match field.is_hidden {
+            true => HIDDEN.to_owned(),
+            false => mask(&field.text, secrets),
+        };
+        let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+        let changed = paths.into_iter().filter(|path| old.get(*path) != new.get(*path));
+        let fields = changed.map(|path| FieldDiff {
+            path: path.clone(),
+            before: old.get(path).map(show),
+            after: new.get(path).map(show),
+        });
+        fields.collect()
+    }
+}
+
+/// Replaces each occurrence of `secrets`. Replacements are not searched again, so the text cannot
+/// grow exponentially.
+fn mask(text: &str, secrets: &[&str]) -> String {
+    let mut parts = vec![text];
+    for secret in secrets.iter().filter(|secret| text.contains(**secret)) {
+        parts = parts.into_iter().flat_map(|part| part.split(*secret)).collect();
+    }
+    parts.join(HIDDEN)
+}
+
+/// Returns the services of a stack by full name.
+pub(super) fn services(stack: &StackSpec) -> BTreeMap<&str, &ServiceSpec> {
+    let specs = stack.services.iter().filter_map(|service| service.spec.as_ref());
+    specs.map(|spec| (spec.name.as_str(), spec)).collect()
+}
+
+/// Returns the objects that a stack owns, by kind and name.
+fn parts(stack: &StackSpec) -> BTreeMap<(&'static str, &str), Part<'_>> {
+    let mut parts = BTreeMap::new();
+    for (name, spec) in services(stack) {
+        parts.insert(("service", name), Part::Service(spec));
+    }
+    for spec in stack.networks.iter().filter(|one| !one.external).flat_map(|one| &one.spec) {
+        parts.insert(("network", spec.name.as_str()), Part::Network(spec));
+    }
+    for volume in stack.volumes.iter().filter(|one| !one.external || one.backup.is_some()) {
+        parts.insert(("volume", volume.name.as_str()), Part::Volume(volume));
+    }
+    for payload in stack.payloads.iter().filter(|one| !one.external) {
+        let Some(spec) = &payload.spec else { continue };
+        let kind = match spec.kind() {
+            PayloadKind::Secret => "secret",
+            PayloadKind::Config => "config",
+            _ => continue,
+        };
+        let part = Part::Payload { spec, version: &payload.key };
+        parts.entry((kind, spec.name.as_str())).or_insert(part);
+    }
+    parts
+}
+
+fn differences<'a>(old: &'a StackSpec, new: &'a StackSpec) -> Vec<Difference<'a>> {
+    let (old, new) = (parts(old), parts(new));
+    let keys: BTreeSet<_> = old.keys().chain(new.keys()).copied().collect();
+    let pairs = keys.into_iter().map(|key| Difference {
+        kind: key.0,
+        name: key.1,
+        old: old.get(&key).copied(),
+        new: new.get(&key).copied(),
+    });
+    pairs.filter(|pair| pair.old != pair.new).collect()
+}
+
+/// Returns whether two snapshots have the same objects.
+pub(super) fn is_empty(old: &StackSpec, new: &StackSpec) -> bool {
+    parts(old) == parts(new)
+}
+
+/// Lists the changed fields of each object. `sources` provide the variables to mask.
+pub(super) fn between(
+    old: &StackSpec,
+    new: &StackSpec,
+    sources: [Option<&StackSource>; 2],
+) -> Vec<ObjectDiff> {
+    let variables = sources.into_iter().filter_map(super::project).flat_map(|one| &one.variables);
+    let sensitive = variables.filter(|(name, value)| {
+        let name = name.to_ascii_uppercase();
+        value.len() >= MIN_MASKED_LEN && SENSITIVE_WORDS.iter().any(|word| name.contains(word))
+    });
+    let mut secrets: Vec<&str> = sensitive.map(|(_, value)| value.as_str()).collect();
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
+    secrets.truncate(MAX_MASKED_VALUES);
+    let objects = differences(old, new).into_iter().map(|difference| ObjectDiff {
+        kind: difference.kind.to_owned(),
+        name: difference.name.to_owned(),
+        action: difference.action().into(),
+        fields: difference.fields(&secrets),
+    });
+    objects.collect()
+}
+
+/// Names the changed services in one line, or the other objects if no service has changed.
+pub(super) fn describe(old: &StackSpec, new: &StackSpec) -> String {
+    let (mut all, prefix) = (differences(old, new), format!("{}_", new.name));
+    if all.iter().any(|one| one.kind == "service") {
+        all.retain(|one| one.kind == "service");
+    }
+    let verbs = [
+        (DiffAction::Create, "created"),
+        (DiffAction::Update, "updated"),
+        (DiffAction::Remove, "removed"),
+    ];
+    let clauses = verbs.into_iter().filter_map(|(action, verb)| {
+        let mut names = all.iter().filter(|one| one.action() == action).map(|one| {
+            match (one.kind, one.name.strip_prefix(&prefix).unwrap_or(one.name)) {
+                ("service", name) => name.to_owned(),
+                (kind, name) => format!("{kind} {name}"),
+            }
+        });
+        let listed = names.by_ref().take(MAX_DESCRIBED).collect::<Vec<_>>().join(", ");
+        match names.count() {
+            _ if listed.is_empty() => None,
+            0 => Some(format!("{verb} {listed}")),
+            more => Some(format!("{verb} {listed} and {more} more")),
+        }
+    });
+    match all.is_empty() {
+        true => "source only".to_owned(),
+        false => clauses.collect::<Vec<_>>().join("; "),
+    }
+}

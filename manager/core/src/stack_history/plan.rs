@@ -1,0 +1,167 @@
+//! Predicts the effect of a deploy by running the control loops on a copy of the store.
+//!
+//! The simulation skips the rolling update and computes its end state: outdated tasks disappear at
+//! once, and new tasks run as soon as they are assigned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::ServiceId;
+use shoal_proto::v1::{PlanStackResponse, StackPlan, StackSource, TaskPlan, TaskState};
+
+use super::{applied, diff, snapshot};
+use crate::allocator::Allocator;
+use crate::clock_random::Context;
+use crate::deploy::DeploySummary;
+use crate::network::recreate;
+use crate::orchestrator::{self, LeaderState};
+use crate::scheduler::Scheduler;
+use crate::store::{Changes, Conflict, Object, Service, Slot, Store, Task};
+
+/// Maximum number of tasks whose placement is simulated.
+const MAX_SIMULATED_TASKS: u64 = 10_000;
+/// Maximum number of rounds. A task needs another round if it preempts a task or joins the
+/// namespaces of a new task.
+const MAX_ROUNDS: usize = 8;
+
+/// Returns the effect of `changes`, which deploy the stack `name` from `source`.
+///
+/// # Errors
+/// Fails if `changes` cannot be applied to `store`.
+pub fn plan(
+    store: &Store,
+    name: &str,
+    source: Option<&StackSource>,
+    summary: DeploySummary,
+    context: &mut Context<'_>,
+    changes: &Changes,
+) -> Result<PlanStackResponse, Conflict> {
+    let mut next = applied(store, changes)?;
+    let old = store.stack_by_name(name);
+    let last = old.and_then(|old| store.stack_revisions(old.id).next_back());
+    let sources = [last.and_then(|last| last.source.as_ref()), source];
+    let after = snapshot::take(&next, name);
+    let mut plan = StackPlan {
+        stack: name.to_owned(),
+        revision: old.map_or(0, |old| old.revision),
+        changes: diff::between(&snapshot::take(store, name), &after, sources),
+        tasks: Vec::new(),
+        warnings: summary.warnings,
+        orphaned_services: summary.orphaned,
+    };
+    let mut services: Vec<Arc<Service>> =
+        summary.stack.into_iter().flat_map(|id| next.stack_services(id)).cloned().collect();
+    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    let changed = services.iter().filter(|new| store.service(new.id) != Some(*new));
+    let desired: u64 = changed.clone().map(|one| orchestrator::counts(&next, one).desired).sum();
+    if desired > MAX_SIMULATED_TASKS {
+        plan.warnings.push(format!("cannot predict more than {MAX_SIMULATED_TASKS} tasks"));
+    } else {
+        let changed = changed.map(|service| service.id).collect();
+        plan.warnings.extend(simulate(&mut next, &changed, context));
+        plan.tasks = services.iter().filter_map(|one| task_plan(store, &next, one)).collect();
+    }
+    let volume_nodes = after.volumes.iter().filter_map(|volume| {
+        Some((volume.name.clone(), next.volume_by_name(&volume.name)?.node?.to_string()))
+    });
+    Ok(PlanStackResponse { plan: Some(plan), volume_nodes: volume_nodes.collect() })
+}
+
+/// Brings the tasks of `services` to their end state. Returns a warning for each preempted task.
+fn simulate(
+    store: &mut Store,
+    services: &BTreeSet<ServiceId>,
+    context: &mut Context<'_>,
+) -> BTreeSet<String> {
+    let (mut leader, mut warnings) = (LeaderState::default(), BTreeSet::new());
+    let mut allocator = Allocator::default();
+    allocator.enqueue_all(store);
+    for _ in 0..MAX_ROUNDS {
+        step(store, |store, changes| settle(store, services, context, changes));
+        step(store, |store, changes| {
+            let services = services.iter().filter_map(|id| store.service(*id));
+            for service in services.filter(|service| !service.removing) {
+                orchestrator::reconcile_service(store, service, &mut leader, context, changes);
+            }
+        });
+        step(store, |store, changes| settle(store, services, context, changes));
+        step(store, |store, changes| allocator.run(store, context, changes));
+        let has_progress = step(store, |store, changes| {
+            Scheduler::new(store).run(store, context, changes);
+        });
+        if !has_progress {
+            break;
+        }
+        step(store, |store, changes| {
+            for task in store.tasks().filter(|task| task.preempted && task.holds_resources()) {
+                warnings.insert(format!("task {} would be {}", name_of(task), task.stop_reason));
+                changes.delete(&Object::Task(Arc::clone(task)));
+            }
+        });
+    }
+    warnings
+}
+
+/// Applies the changes that `decide` records, and returns whether there were any.
+fn step(store: &mut Store, decide: impl FnOnce(&Store, &mut Changes)) -> bool {
+    let mut changes = Changes::default();
+    decide(store, &mut changes);
+    let (version, changes) = (store.version() + 1, changes.into_vec());
+    if store.apply(version, changes.clone()).is_err() {
+        // As in the control loops, a change that conflicts with an earlier change is dropped.
+        changes.iter().for_each(|change| drop(store.apply(version, vec![change.clone()])));
+    }
+    !changes.is_empty()
+}
+
+/// Stands in for the agents: deletes the tasks that would stop, and starts the assigned tasks.
+fn settle(
+    store: &Store,
+    services: &BTreeSet<ServiceId>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for service in services.iter().filter_map(|id| store.service(*id)) {
+        for task in store.service_tasks(service.id) {
+            let is_outdated = service.removing || task.spec_version != service.spec_version;
+            if is_outdated || task.desired > TaskState::Running && task.holds_resources() {
+                changes.delete(&Object::Task(Arc::clone(task)));
+            } else if task.state() == TaskState::Assigned {
+                let mut task = (**task).clone();
+                task.status.set_state(TaskState::Running);
+                changes.update(context, task);
+            }
+        }
+    }
+}
+
+fn name_of(task: &Task) -> String {
+    format!("{}.{}", task.service_name, task.slot)
+}
+
+fn live_tasks(store: &Store, service: ServiceId) -> BTreeMap<Slot, &Arc<Task>> {
+    let live = store.service_tasks(service).filter(|task| task.is_live());
+    live.map(|task| (task.slot, task)).collect()
+}
+
+/// Compares a service's tasks before and after the simulation. Returns `None` if all is in order.
+fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPlan> {
+    let (old, new) = (live_tasks(before, service.id), live_tasks(after, service.id));
+    let loses_network = recreate::pending_for(after, service).is_some();
+    let mut plan = TaskPlan::default();
+    for (slot, task) in &old {
+        match new.get(slot) {
+            None => plan.stop.push(name_of(task)),
+            Some(next) if next.id != task.id || loses_network => plan.restart.push(name_of(task)),
+            Some(_) => {}
+        }
+    }
+    for (slot, task) in &new {
+        plan.start += u32::from(!old.contains_key(slot));
+        if task.node.is_none() && !task.status.error.is_empty() && !loses_network {
+            plan.unschedulable += 1;
+            plan.unschedulable_reason.clone_from(&task.status.error);
+        }
+    }
+    (plan != TaskPlan::default()).then(|| TaskPlan { service: service.spec.name.clone(), ..plan })
+}

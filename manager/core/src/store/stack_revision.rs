@@ -1,0 +1,118 @@
+//! A recorded state of a stack. See [`crate::stack_history`].
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use shoal_proto::v1::{self, Author, ServiceSpec, StackSource, StackSpec};
+use shoal_proto::{IdError, StackId};
+
+use super::{ConvertError, Key, Meta, Store};
+
+/// ID of a stack revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StackRevisionId {
+    /// The owning stack.
+    pub stack: StackId,
+    /// Revision number within the stack, starting at 1.
+    pub number: u64,
+}
+
+impl fmt::Display for StackRevisionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.stack, self.number)
+    }
+}
+
+impl FromStr for StackRevisionId {
+    type Err = IdError;
+
+    fn from_str(text: &str) -> Result<Self, IdError> {
+        let error = || IdError { text: text.to_owned() };
+        let (stack, number) = text.split_once('.').ok_or_else(error)?;
+        Ok(Self { stack: stack.parse()?, number: number.parse().map_err(|_| error())? })
+    }
+}
+
+/// A state that a stack can be rolled back to. It is deleted with its stack.
+#[derive(Debug, Clone, PartialEq)]
+pub struct StackRevision {
+    /// The revision ID.
+    pub id: StackRevisionId,
+    /// Version and timestamps.
+    pub meta: Meta,
+    /// All services of the stack. Networks are keyed by name, and payloads by version ID.
+    pub snapshot: StackSpec,
+    /// Full names of the services in the snapshot that the deployed spec did not contain.
+    pub undeclared: Vec<String>,
+    /// The compose source, if the client sent it.
+    pub source: Option<StackSource>,
+    /// The user who deployed the revision.
+    pub author: Option<Author>,
+    /// Human-readable cause of the revision.
+    pub origin: String,
+    /// The changes in one line.
+    pub description: String,
+}
+
+impl StackRevision {
+    /// Returns the objects that a rollback needs. Networks can be created again from their specs.
+    pub(super) fn references(&self) -> Vec<Key> {
+        let own = self.snapshot.payloads.iter().filter(|payload| !payload.external);
+        let payloads = own.filter_map(|payload| payload.key.parse().ok()).map(Key::Payload);
+        payloads.chain([Key::Stack(self.id.stack)]).collect()
+    }
+}
+
+impl Store {
+    /// Returns a stack's retained revisions, oldest first.
+    pub fn stack_revisions(
+        &self,
+        stack: StackId,
+    ) -> impl DoubleEndedIterator<Item = &Arc<StackRevision>> {
+        let [first, last] = [0, u64::MAX].map(|number| StackRevisionId { stack, number });
+        self.tables.stack_revisions.range(first..=last).map(|(_, revision)| revision)
+    }
+
+    /// Returns the service specs that are in use or that a rollback can restore.
+    pub(crate) fn retained_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let services = self.services().filter(|service| !service.removing).flat_map(|service| {
+            self.revisions(service.id).map(|revision| &*revision.spec).chain([&*service.spec])
+        });
+        let recorded = self.tables.stack_revisions.values().flat_map(|one| &one.snapshot.services);
+        services.chain(recorded.filter_map(|service| service.spec.as_ref()))
+    }
+}
+
+impl From<&StackRevision> for v1::StackRevision {
+    fn from(revision: &StackRevision) -> Self {
+        Self {
+            meta: Some((&revision.meta).into()),
+            stack_id: revision.id.stack.to_string(),
+            number: revision.id.number,
+            snapshot: Some(revision.snapshot.clone()),
+            undeclared: revision.undeclared.clone(),
+            source: revision.source.clone(),
+            author: revision.author.clone(),
+            origin: revision.origin.clone(),
+            description: revision.description.clone(),
+        }
+    }
+}
+
+impl TryFrom<v1::StackRevision> for StackRevision {
+    type Error = ConvertError;
+
+    fn try_from(revision: v1::StackRevision) -> Result<Self, ConvertError> {
+        Ok(Self {
+            id: StackRevisionId { stack: revision.stack_id.parse()?, number: revision.number },
+            meta: revision.meta.into(),
+            snapshot: revision.snapshot.unwrap_or_default(),
+            undeclared: revision.undeclared,
+            source: revision.source,
+            author: revision.author,
+            origin: revision.origin,
+            description: revision.description,
+        })
+    }
+}

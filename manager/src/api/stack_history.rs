@@ -1,0 +1,164 @@
+//! The `Stacks` service. Its plans and rollbacks are in [`super::stacks`].
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_core::store::{Stack, StackRevision, Store};
+use shoal_core::{lookup, stack_history};
+use shoal_proto::NodeId;
+use shoal_proto::v1::stacks_server::Stacks;
+use shoal_proto::v1::{
+    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
+    GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
+    ListStackRevisionsResponse, NodeState, PlanStackRequest, PlanStackResponse,
+    RollbackStackRequest, RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+};
+use tonic::{Request, Response, Status};
+
+use super::Api;
+use super::error::not_found;
+use super::stacks::StackChange;
+
+/// Number of revisions that are listed if the request sets no limit.
+const DEFAULT_LIMIT: usize = 100;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Stacks for Api {
+    async fn get_stack(&self, request: Request<GetStackRequest>) -> Reply<GetStackResponse> {
+        let store = self.store_for(&request).await?;
+        let stack = lookup::stack(&store, &request.get_ref().stack).map_err(not_found)?;
+        let services = store.stack_services(stack.id).map(|service| (&**service).into()).collect();
+        Ok(Response::new(GetStackResponse { stack: Some((&**stack).into()), services }))
+    }
+
+    async fn list_stack_revisions(
+        &self,
+        request: Request<ListStackRevisionsRequest>,
+    ) -> Reply<ListStackRevisionsResponse> {
+        let store = self.store_for(&request).await?;
+        let ListStackRevisionsRequest { stack, limit } = request.into_inner();
+        let stacks = match stack.as_str() {
+            "" => store.stacks().collect(),
+            name => vec![lookup::stack(&store, name).map_err(not_found)?],
+        };
+        let mut all: Vec<_> = stacks.iter().flat_map(|one| store.stack_revisions(one.id)).collect();
+        all.sort_by_key(|revision| Reverse((revision.meta.created_version, revision.id)));
+        all.truncate(if limit == 0 { DEFAULT_LIMIT } else { limit as usize });
+        let revisions = all.into_iter().map(|revision| summary(&store, revision)).collect();
+        Ok(Response::new(ListStackRevisionsResponse { revisions }))
+    }
+
+    async fn get_stack_revision(
+        &self,
+        request: Request<GetStackRevisionRequest>,
+    ) -> Reply<GetStackRevisionResponse> {
+        let store = self.store_for(&request).await?;
+        let GetStackRevisionRequest { stack, revision, compare_to } = request.into_inner();
+        let stack = lookup::stack(&store, &stack).map_err(not_found)?;
+        let number = if revision == 0 { stack.revision } else { revision };
+        let new = Arc::clone(find_revision(&store, stack, number)?);
+        let old = match compare_to {
+            0 => store.stack_revisions(stack.id).rfind(|old| old.id.number < number).cloned(),
+            other => Some(Arc::clone(find_revision(&store, stack, other)?)),
+        };
+        let compared = tokio::task::spawn_blocking(move || GetStackRevisionResponse {
+            revision: Some(summary(&store, &new)),
+            project: new.source.as_ref().and_then(|source| source.project.clone()),
+            changes: stack_history::compare(old.as_deref(), &new),
+            compared_to: old.map_or(0, |old| old.id.number),
+        });
+        compared
+            .await
+            .map(Response::new)
+            .map_err(|_| Status::unavailable("the manager is shutting down"))
+    }
+
+    async fn plan_stack(&self, request: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
+        let deploy = Box::new(request.into_inner().deploy.unwrap_or_default());
+        self.plan_stack_change(StackChange::Deploy(deploy)).await.map(Response::new)
+    }
+
+    async fn rollback_stack(
+        &self,
+        request: Request<RollbackStackRequest>,
+    ) -> Reply<RollbackStackResponse> {
+        self.handle_rollback_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_deploy_state(
+        &self,
+        request: Request<GetDeployStateRequest>,
+    ) -> Reply<GetDeployStateResponse> {
+        let store = self.store().await?;
+        Ok(Response::new(deploy_state(&store, &request.get_ref().stack, self.shared.node)))
+    }
+}
+
+pub(super) fn find_revision<'a>(
+    store: &'a Store,
+    stack: &Stack,
+    number: u64,
+) -> Result<&'a Arc<StackRevision>, Status> {
+    store.stack_revisions(stack.id).find(|one| one.id.number == number).ok_or_else(|| {
+        let name = &stack.spec.name;
+        Status::not_found(format!(
+            "stack {name} has no revision {number}; list its revisions with \"ctl stack history \
+             {name}\""
+        ))
+    })
+}
+
+fn summary(store: &Store, revision: &StackRevision) -> StackRevisionSummary {
+    let number = revision.id.number;
+    StackRevisionSummary {
+        stack: revision.snapshot.name.clone(),
+        number,
+        created_at: Some(revision.meta.created_at),
+        author: revision.author.clone(),
+        origin: revision.origin.clone(),
+        description: revision.description.clone(),
+        current: store.stack(revision.id.stack).is_some_and(|stack| stack.revision == number),
+        has_source: revision.source.as_ref().is_some_and(|source| source.project.is_some()),
+    }
+}
+
+fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployStateResponse {
+    // Records outlive their stack, so they are matched by name.
+    let prefix = format!("{name}_");
+    let records = store.volumes().filter(|volume| {
+        volume.name.starts_with(&prefix)
+            || volume.users.iter().any(|user| user.service.starts_with(&prefix))
+            || volume.is_path() && volume.node == Some(local_node)
+    });
+    let volumes = records.map(|volume| (&**volume).into()).collect();
+    let Some(stack) = store.stack_by_name(name) else {
+        return GetDeployStateResponse { volumes, ..GetDeployStateResponse::default() };
+    };
+    let source = store.stack_revisions(stack.id).next_back().and_then(|last| last.source.clone());
+    GetDeployStateResponse {
+        revision: stack.revision,
+        source_id: stack.spec.source.clone(),
+        source: source.map(|source| StackSource { project: None, ..source }),
+        services: store.stack_services(stack.id).map(|service| (*service.spec).clone()).collect(),
+        volumes,
+        nodes: stack_nodes(store, stack),
+    }
+}
+
+fn stack_nodes(store: &Store, stack: &Stack) -> Vec<StackNode> {
+    let mut by_node: BTreeMap<NodeId, BTreeSet<&String>> = BTreeMap::new();
+    for service in store.stack_services(stack.id) {
+        for node in store.service_tasks(service.id).filter_map(|task| task.node) {
+            by_node.entry(node).or_default().insert(&service.spec.name);
+        }
+    }
+    let nodes = by_node.into_iter().filter_map(|(id, services)| {
+        let node = store.node(id).filter(|node| node.status.state() == NodeState::Ready)?;
+        let services = services.into_iter().cloned().collect();
+        Some(StackNode { id: id.to_string(), name: node.spec.name.clone(), services })
+    });
+    nodes.collect()
+}
