@@ -99,7 +99,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock };
-    let handlers = apis.into_handlers().await?;
+    let handlers = apis.into_handlers().await;
     let router = Router::new(
         handlers.clone(),
         standalone.clone(),

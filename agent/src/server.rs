@@ -3,6 +3,7 @@
 mod connection_limits;
 mod handshake;
 mod idle_timeout;
+mod reflection;
 pub(crate) mod registry;
 
 use std::convert::Infallible;
@@ -18,7 +19,6 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use http::{Request, Response};
 use shoal_manager::ca::Credentials;
-use shoal_proto::FILE_DESCRIPTOR_SET;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
@@ -110,21 +110,18 @@ pub(crate) struct Apis {
 
 impl Apis {
     /// Combines the services with gRPC health and reflection. The result performs no authorization.
-    pub(crate) async fn into_handlers(self) -> anyhow::Result<Routes> {
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-            .build_v1()?;
+    pub(crate) async fn into_handlers(self) -> Routes {
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-        Ok(Routes::new(ContainersServer::new(self.containers))
+        let routes = Routes::new(ContainersServer::new(self.containers))
             .add_service(ImagesServer::new(self.images))
             .add_service(BuildsServer::new(self.builds))
             .add_service(VolumeTransferServer::new(self.volumes.clone()))
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
             .add_service(self.blobs)
-            .add_service(health_service)
-            .add_service(reflection))
+            .add_service(health_service);
+        reflection::add_routes(routes.into_axum_router()).into()
     }
 }
 

@@ -7,9 +7,11 @@ mod control;
 mod error;
 mod events;
 mod info;
+mod lists;
 mod logs;
 mod networks;
 mod nodes;
+mod paging;
 mod rollout;
 mod secrets_configs;
 mod server;
@@ -17,7 +19,6 @@ mod services;
 mod stack_history;
 mod stacks;
 mod tokens;
-mod view;
 mod volume_operations;
 mod volume_snapshots;
 mod volumes;
@@ -62,6 +63,7 @@ pub(crate) struct Api {
 struct Shared {
     raft: Raft,
     broker: Arc<LogBroker>,
+    watch_feed: watch::SharedFeed,
     node: NodeId,
     info: NodeInfo,
     /// The advertised address of the local node.
@@ -81,7 +83,16 @@ impl Api {
         credentials: Credentials,
     ) -> Self {
         Self {
-            shared: Arc::new(Shared { raft, broker, node, info, address, join, credentials }),
+            shared: Arc::new(Shared {
+                raft,
+                broker,
+                watch_feed: watch::SharedFeed::default(),
+                node,
+                info,
+                address,
+                join,
+                credentials,
+            }),
             user: None,
         }
     }
@@ -110,13 +121,7 @@ impl Api {
 
     /// Returns a linearizable snapshot, or the local state if the request allows stale reads.
     async fn store_for<T>(&self, request: &Request<T>) -> Result<Store, Status> {
-        match request.metadata().get(READ_CONSISTENCY_KEY) {
-            None => self.store().await,
-            Some(value) if value == STALE => Ok(self.shared.raft.store()),
-            Some(value) => Err(Status::invalid_argument(format!(
-                "invalid {READ_CONSISTENCY_KEY} value {value:?}: use {STALE:?} or omit it"
-            ))),
-        }
+        if allows_stale(request)? { Ok(self.shared.raft.store()) } else { self.store().await }
     }
 
     /// Waits briefly until `is_reported` holds. The caller must check the condition again.
@@ -137,5 +142,16 @@ impl Api {
             Ok(decided)
         })
         .await
+    }
+}
+
+/// Returns whether the request accepts this manager's local state, even during a partition.
+fn allows_stale<T>(request: &Request<T>) -> Result<bool, Status> {
+    match request.metadata().get(READ_CONSISTENCY_KEY) {
+        None => Ok(false),
+        Some(value) if value == STALE => Ok(true),
+        Some(value) => Err(Status::invalid_argument(format!(
+            "invalid {READ_CONSISTENCY_KEY} value {value:?}: use {STALE:?} or omit it"
+        ))),
     }
 }

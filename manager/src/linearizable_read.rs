@@ -16,6 +16,8 @@ pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Retry interval for the read barrier, because the request to the leader or its response may be
 /// lost.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which streams confirm that this manager is in contact with the quorum.
+pub(crate) const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Metadata key on an error meaning that the request had no effect because this manager is not the
 /// leader.
 pub(crate) const NOT_LEADER: &str = "shoal-not-leader";
@@ -31,6 +33,16 @@ pub(crate) async fn barrier(raft: &Raft) -> Result<Store, Status> {
             }
             Ok(Err(_)) | Err(_) if Instant::now() < deadline => {}
             Ok(Err(_)) | Err(_) => return Err(no_leader(raft)),
+        }
+    }
+}
+
+/// Waits until this manager can no longer confirm that its state is current.
+pub(crate) async fn quorum_lost(raft: &Raft) -> Status {
+    loop {
+        tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+        if let Err(status) = barrier(raft).await {
+            return status;
         }
     }
 }

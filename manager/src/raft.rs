@@ -26,6 +26,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
+use shoal_core::view::RaftGroup;
+use shoal_core::watch::Subject;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::Author;
 use tokio::sync::{Semaphore, broadcast, oneshot};
@@ -568,6 +570,17 @@ impl Raft {
     #[must_use]
     pub fn commits(&self) -> (Store, broadcast::Receiver<Commit>) {
         self.published.subscribe()
+    }
+
+    /// Returns the watchable objects that may have changed between Raft index `index` and `store`,
+    /// or `None` if that is no longer known.
+    pub(crate) fn changed_since(&self, index: u64, store: &Store) -> Option<BTreeSet<Subject>> {
+        self.published.changed_since(index, store)
+    }
+
+    /// Returns the leader and the voters.
+    pub(crate) fn group(&self) -> RaftGroup {
+        RaftGroup { leader: self.status().leader, voters: self.members().voters }
     }
 
     /// Stops the thread after its current work and rejects later proposals. When this returns, no

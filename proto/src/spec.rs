@@ -3,8 +3,10 @@
 //! May depend on the API messages, `units` and `text`.
 
 pub mod colocation;
+pub mod command;
 pub mod host_path;
 pub mod image_name;
+pub mod label;
 pub mod log;
 pub mod pinning;
 pub mod platform;

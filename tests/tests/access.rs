@@ -36,7 +36,8 @@ enum Outcome {
 
 fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Outcome {
     if server == Peer::Worker
-        && ["NodeCa", "Dispatcher", "Raft", "Stacks", "Control"].contains(&service)
+        && ["NodeCa", "Dispatcher", "Raft", "Secrets", "Configs", "Stacks", "Control"]
+            .contains(&service)
     {
         return Outcome::NotServed;
     }
@@ -47,7 +48,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         }
         "Raft" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" => client == Peer::Manager,
-        "Stacks" => client == Peer::Manager,
+        "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
         "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };

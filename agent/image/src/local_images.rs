@@ -220,13 +220,7 @@ impl PruneOptions {
 
     fn matches_labels(&self, config: &[u8]) -> bool {
         let config: Value = serde_json::from_slice(config).unwrap_or_default();
-        let labels = &config["config"]["Labels"];
-        let has = |query: &String| {
-            let (name, value) =
-                query.split_once('=').map_or((query.as_str(), None), |(n, v)| (n, Some(v)));
-            let own = labels.get(name).and_then(Value::as_str);
-            own.is_some_and(|own| value.is_none_or(|value| own == value))
-        };
-        self.labels.iter().all(has) && !self.without_labels.iter().any(has)
+        let labels = serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default();
+        shoal_proto::spec::label::matches_labels(&labels, &self.labels, &self.without_labels)
     }
 }

@@ -9,7 +9,6 @@ mod directory_size;
 mod disk_usage;
 mod error;
 mod images;
-mod label_filters;
 mod volumes;
 
 pub(crate) use builds::BuildOps;

@@ -162,7 +162,7 @@ fn open(
         _ => None,
     })?;
     let query = LogQuery {
-        tail: usize::try_from(options.tail).ok(),
+        tail: options.tail.and_then(|lines| usize::try_from(lines).ok()),
         since: options.since.as_ref().map(system_time),
         until: options.until.as_ref().map(system_time),
         until_now: !options.follow,

@@ -54,8 +54,7 @@ pub async fn plan<S: ProjectSource>(
     }
     let mut jobs = jobs(source, stack, &builds)?;
     if jobs.iter().any(|job| job.spec.platforms.len() > 1) {
-        let nodes =
-            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+        let nodes = client.list(ListNodesRequest::default()).await?;
         let used = nodes.into_iter().filter_map(|node| node.description?.platform);
         let used: Vec<Platform> = used.collect();
         jobs.iter_mut().for_each(|job| retain_used_platforms(&mut job.spec.platforms, &used));

@@ -117,13 +117,13 @@ pub(crate) async fn resolve(
     }
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
     let changes = changes::list(client, &stack.spec.name, deployed, &info.node_id, events).await?;
-    let records = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
+    let records = client.list(ListClusterVolumesRequest::default()).await?;
     let is_local = !info.boot_id.is_empty() && source.boot_id() == Some(info.boot_id);
     let cluster = Cluster {
         home: is_local.then_some(LocalNode { id: info.node_id, name: info.node_name }),
         is_single_node: info.nodes == 1,
         deployed,
-        records: records.into_inner().volumes,
+        records: records,
     };
     changes.check_copies(stack, &cluster)?;
     let mut notices = deliver(source, stack, &cluster)?;

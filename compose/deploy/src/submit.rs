@@ -82,11 +82,11 @@ async fn current_services(
     client: &mut Client,
     stack: &str,
 ) -> Result<BTreeMap<String, ServiceSpec>, Status> {
-    let request = ListServicesRequest { stack: stack.to_owned() };
-    let services = match client.control.list_services(request).await {
+    let request = ListServicesRequest { stack: stack.to_owned(), ..Default::default() };
+    let services = match client.list(request).await {
         // The stack does not exist yet.
         Err(status) if status.code() == Code::NotFound => Vec::new(),
-        listed => listed?.into_inner().services,
+        listed => listed?,
     };
     let specs = services.into_iter().filter_map(|one| one.service?.spec);
     Ok(specs.map(|spec| (spec.name.clone(), spec)).collect())
@@ -141,8 +141,8 @@ fn credentials_by_service(
 
 /// Converts a deploy error, adding its location in the compose file if the manager supplied one.
 fn deploy_error(stack: &Stack, status: Status) -> DeployError {
-    let location = status.metadata().get("shoal-place").and_then(|location| location.to_str().ok());
-    match location.and_then(|location| stack.diagnostic(location, status.message())) {
+    let location = shoal_proto::StatusExt::field(&status);
+    match location.and_then(|location| stack.diagnostic(&location, status.message())) {
         Some(shown) => DeployError::Rejected { shown: Box::new(shown) },
         None => status.into(),
     }

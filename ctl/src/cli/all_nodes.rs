@@ -17,7 +17,7 @@ pub(crate) async fn for_each_node(
     if !is_all {
         return work(client).await;
     }
-    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let nodes = client.list(ListNodesRequest::default()).await?;
     let mut code = ExitCode::SUCCESS;
     for node in nodes {
         let name = node.spec.unwrap_or_default().name;

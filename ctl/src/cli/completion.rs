@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::{Arg, Args, Command, CommandFactory};
 use shoal_proto::v1::{
-    ListContainersRequest, ListImagesRequest, ListNetworksRequest, ListNodesRequest,
-    ListPayloadsRequest, ListServicesRequest, ListStacksRequest, ListVolumesRequest, PayloadKind,
+    ListConfigsRequest, ListContainersRequest, ListImagesRequest, ListNetworksRequest,
+    ListNodesRequest, ListSecretsRequest, ListServicesRequest, ListStacksRequest,
+    ListVolumesRequest,
 };
 
 use crate::client::{self, Client, ReadConsistency};
@@ -240,30 +241,30 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             found.into_inner().volumes.into_iter().map(|one| one.name).collect()
         }
         "NETWORK" => {
-            let found = client.control.list_networks(ListNetworksRequest {}).await?;
-            let networks = found.into_inner().networks.into_iter();
+            let found = client.list(ListNetworksRequest::default()).await?;
+            let networks = found.into_iter();
             networks.map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "NODE" => {
-            let found =
-                client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+            let found = client.list(ListNodesRequest::default()).await?;
             found.into_iter().map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "SERVICE" => {
-            let found = client.control.list_services(ListServicesRequest::default()).await?;
-            let services = found.into_inner().services.into_iter();
+            let found = client.list(ListServicesRequest::default()).await?;
+            let services = found.into_iter();
             let service = services.map(|one| one.service.unwrap_or_default());
             service.map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "STACK" => {
-            let found = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
+            let found = client.list(ListStacksRequest::default()).await?;
             let stack = found.into_iter().map(|one| one.stack.unwrap_or_default());
             stack.map(|one| one.spec.unwrap_or_default().name).collect()
         }
         "SECRET" | "CONFIG" => {
-            let kind = if kind == "SECRET" { PayloadKind::Secret } else { PayloadKind::Config };
-            let request = ListPayloadsRequest { kind: kind.into() };
-            let found = client.control.list_payloads(request).await?.into_inner().payloads;
+            let found = match kind {
+                "SECRET" => client.list(ListSecretsRequest::default()).await?,
+                _ => client.list(ListConfigsRequest::default()).await?,
+            };
             let payload = found.into_iter().map(|one| one.payload.unwrap_or_default());
             payload.map(|one| one.spec.unwrap_or_default().name).collect()
         }

@@ -13,13 +13,13 @@ pub(crate) const MAX_SUGGESTIONS: usize = 3;
 
 /// Returns a hint such as `did you mean shop_app?` if `status` reports a missing object.
 pub(crate) async fn hint(client: &mut Client, status: &Status) -> Option<String> {
-    let missing = status.error_info().filter(|info| info.reason() == ErrorReason::NotFound)?;
+    let missing = status.error_info().filter(|info| info.reason == ErrorReason::NotFound)?;
     let (kind, name) = (missing.kind.as_str(), missing.name.as_str());
     let mut known = list_names(client, &kind.to_uppercase()).await.ok()?;
     if kind == "container" {
         // Containers can also be addressed by service name.
-        let services = client.control.list_services(ListServicesRequest::default()).await;
-        let services = services.map(|found| found.into_inner().services).unwrap_or_default();
+        let services = client.list(ListServicesRequest::default()).await;
+        let services = services.unwrap_or_default();
         let service = services.into_iter().map(|one| one.service.unwrap_or_default());
         known.extend(service.map(|one| one.spec.unwrap_or_default().name));
     }

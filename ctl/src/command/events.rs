@@ -149,18 +149,24 @@ async fn follow(
     sender: mpsc::Sender<HistoryEntry>,
 ) -> Result<(), Status> {
     let begun = timestamp(SystemTime::now());
+    let mut last_time = request.since;
     loop {
         let mut entries = with_retry(async || watch(request).await).await?;
         loop {
             match entries.message().await {
                 Ok(Some(entry)) => {
-                    request.after = entry.number;
+                    (request.after, last_time) = (entry.number, entry.time);
                     // The printer has failed and reports its own error.
                     if sender.send(entry).await.is_err() {
                         return Ok(());
                     }
                 }
                 Ok(None) if request.until.is_some() => return Ok(()),
+                Err(status) if status.code() == Code::OutOfRange => {
+                    output::note("some events expired before they could be shown");
+                    (request.after, request.since) = (0, last_time);
+                    break;
+                }
                 Err(status) if !should_reconnect(&status) => return Err(status),
                 // The agent stopped. Resume after the last event received.
                 Ok(None) | Err(_) => break,

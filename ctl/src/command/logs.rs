@@ -57,8 +57,8 @@ pub(crate) struct LogArgs {
 type Details = BTreeMap<String, String>;
 
 async fn details(client: &mut Client, request: &LogsRequest) -> anyhow::Result<Details> {
-    let request = ListServicesRequest { stack: request.stack.clone() };
-    let services = client.control.list_services(request).await?.into_inner().services;
+    let request = ListServicesRequest { stack: request.stack.clone(), ..Default::default() };
+    let services = client.list(request).await?;
     let specs = services.into_iter().filter_map(|summary| summary.service?.spec);
     let shown = |spec: ServiceSpec| {
         let container = spec.task.unwrap_or_default().container.unwrap_or_default();
@@ -100,8 +100,12 @@ pub(super) async fn show(
     args: &LogArgs,
 ) -> anyhow::Result<ExitCode> {
     let follow = args.follow && time::is_pending(args.until.as_ref());
-    request.options =
-        Some(LogOptions { follow, tail: args.tail, since: args.since, until: args.until });
+    request.options = Some(LogOptions {
+        follow,
+        tail: u64::try_from(args.tail).ok(),
+        since: args.since,
+        until: args.until,
+    });
     let details = if args.details { details(client, &request).await? } else { Details::default() };
     let mut entries = client.control.logs(request.clone()).await?.into_inner();
     let mut resume = LogCursor::default();
@@ -133,7 +137,7 @@ pub(super) async fn show(
                 if let Some(since) = resume.reconnect()
                     && let Some(options) = &mut request.options
                 {
-                    (options.since, options.tail) = (Some(since), -1);
+                    (options.since, options.tail) = (Some(since), None);
                 }
                 let again = with_retry(async || client.control.logs(request.clone()).await);
                 entries = tokio::select! {

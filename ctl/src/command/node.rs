@@ -263,8 +263,7 @@ fn labels(list: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
-    let mut nodes =
-        client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let mut nodes = client.list(ListNodesRequest::default()).await?;
     nodes.retain(|node| matches(&args.filter, node));
     nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural_key(&spec.name)));
     let current_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;

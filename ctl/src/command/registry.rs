@@ -77,8 +77,8 @@ fn strip_cluster_prefix(name: &str) -> &str {
 }
 
 async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
-    let request = ListPayloadsRequest { kind: PayloadKind::Tag.into() };
-    let mut tags = client.control.list_payloads(request).await?.into_inner().payloads;
+    let request = ListPayloadsRequest { kind: PayloadKind::Tag.into(), ..Default::default() };
+    let mut tags = client.list(request).await?;
     if let Some(repository) = &args.repository {
         tags.retain(|tag| name(tag).split(':').next() == Some(strip_cluster_prefix(repository)));
     }
@@ -125,8 +125,9 @@ async fn rm(client: &mut Client, args: Rm) -> anyhow::Result<ExitCode> {
         let payload = image_name::with_default_tag(strip_cluster_prefix(&name));
         if payload.contains('@') {
             // Remove the tags first so that none is left dangling.
-            let request = ListPayloadsRequest { kind: PayloadKind::Tag.into() };
-            let tags = client.control.list_payloads(request).await?.into_inner().payloads;
+            let request =
+                ListPayloadsRequest { kind: PayloadKind::Tag.into(), ..Default::default() };
+            let tags = client.list(request).await?;
             for tag in tags.iter().filter(|tag| points_to(tag, &payload)) {
                 let removed = remove(client, PayloadKind::Tag, self::name(tag).to_owned()).await;
                 outcome.add(removed, |name| format!("Untagged: {CLUSTER}/{name}"))?;

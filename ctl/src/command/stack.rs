@@ -116,7 +116,7 @@ pub(super) async fn run(
             tasks::list(client, vec![request], &listing).await
         }
         Command::Services { stack, args } => {
-            let request = ListServicesRequest { stack: stack.clone() };
+            let request = ListServicesRequest { stack: stack.clone(), ..Default::default() };
             match service::ls(client, request, &args).await {
                 Err(error) if is_missing(&error) => {
                     note_missing_stack(client, &stack, &error).await;
@@ -139,7 +139,7 @@ fn read(loaded: Option<LoadedStack>) -> anyhow::Result<LoadedStack> {
 }
 
 async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
-    let mut stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
+    let mut stacks = client.list(ListStacksRequest::default()).await?;
     stacks.sort_by_cached_key(|summary| natural_key(&row(summary).cell("Name")));
     let rows: Vec<Row> = stacks.iter().map(row).collect();
     ids.print(TABLE, &rows, &stacks)?;

@@ -90,9 +90,9 @@ async fn find(
 ) -> anyhow::Result<TaskList> {
     let mut tasks = Vec::new();
     for request in requests {
-        tasks.extend(client.control.list_tasks(request.clone()).await?.into_inner().tasks);
+        tasks.extend(client.list(request.clone()).await?);
     }
-    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let nodes = client.list(ListNodesRequest::default()).await?;
     let notes = port_conflicts::messages(&tasks, &nodes);
     let listed = |node: Node| {
         let is_down = node.status.is_some_and(|status| status.state() == NodeState::Down);

@@ -13,15 +13,14 @@ use crate::ui::output;
 /// Prints the port conflicts of `services`. Lookup errors are ignored because the services are
 /// running.
 pub(crate) async fn report(client: &mut Client, services: impl Iterator<Item = &str>) {
-    let Ok(nodes) = client.control.list_nodes(ListNodesRequest::default()).await else { return };
-    let nodes = nodes.into_inner().nodes;
+    let Ok(nodes) = client.list(ListNodesRequest::default()).await else { return };
     if nodes.iter().all(|node| conflicts_on(node).is_empty()) {
         return;
     }
     for service in services {
         let request = ListTasksRequest { service: service.to_owned(), ..Default::default() };
-        if let Ok(tasks) = client.control.list_tasks(request).await {
-            messages(&tasks.into_inner().tasks, &nodes).into_iter().for_each(output::note);
+        if let Ok(tasks) = client.list(request).await {
+            messages(&tasks, &nodes).into_iter().for_each(output::note);
         }
     }
 }

@@ -13,9 +13,9 @@ use anyhow::bail;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::proto_duration;
-use shoal_proto::v1::watch_event::Event;
+use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{
-    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, UpdateState,
+    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, UpdateState, WatchKind,
     WatchRequest, WatchRolloutRequest,
 };
 use tokio::time::Instant;
@@ -190,7 +190,8 @@ pub(crate) async fn wait_for_removal(
 }
 
 async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::Result<()> {
-    let kind = if request.service.is_empty() { "stack" } else { "service" };
+    let kind = if request.service.is_empty() { WatchKind::Stack } else { WatchKind::Service };
+    let request = WatchRequest { kinds: vec![kind.into()], ..request.clone() };
     loop {
         let mut events =
             match with_retry(async || client.control.watch(request.clone()).await).await {
@@ -198,19 +199,26 @@ async fn watch_removal(client: &mut Client, request: &WatchRequest) -> anyhow::R
                 Err(status) if status.code() == Code::NotFound => return Ok(()),
                 Err(status) => return Err(status.into()),
             };
-        while let Some(event) = events.next().await {
-            match event {
-                Ok(event) => match event.event {
-                    Some(Event::Removed(removed)) if removed.kind == kind => return Ok(()),
-                    // The stack was redeployed under the same name.
-                    Some(Event::Stack(stack)) if !stack.removing => return Ok(()),
-                    Some(Event::Service(service)) if kind == "service" && !service.removing => {
-                        return Ok(());
-                    }
-                    _ => {}
-                },
+        // The ID of the object for as long as it is being removed. A redeploy cancels the removal.
+        let mut removing = None;
+        while let Some(response) = events.next().await {
+            let response = match response {
+                Ok(response) => response,
                 Err(status) if should_reconnect(&status) => break,
                 Err(status) => return Err(status.into()),
+            };
+            removing = removing.filter(|_| !response.reset);
+            for event in response.events {
+                let is_removing = match event.object {
+                    Some(Object::Stack(summary)) => summary.stack.unwrap_or_default().removing,
+                    Some(Object::Service(summary)) => summary.service.unwrap_or_default().removing,
+                    _ if removing.as_ref() == Some(&event.id) => false,
+                    _ => continue,
+                };
+                removing = is_removing.then_some(event.id);
+            }
+            if response.synced && removing.is_none() {
+                return Ok(());
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

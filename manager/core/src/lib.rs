@@ -27,8 +27,10 @@ pub mod settings;
 pub mod stack_history;
 pub mod standalone_container;
 pub mod store;
+pub mod view;
 pub mod volume;
 pub mod volume_operation;
+pub mod watch;
 
 #[cfg(test)]
 mod testing;

@@ -9,6 +9,7 @@ use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::{AddressPairs, DualStackError};
 use shoal_proto::net::{ip_range, lan, mtu};
+use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
 use crate::allocator;
@@ -256,14 +257,9 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
 /// Returns whether the network matches the request's filters.
 fn matches_filters(request: &PruneNetworksRequest, network: &Network) -> bool {
     let PruneNetworksRequest { until, labels, without_labels } = request;
-    let has = |wanted: &String| match wanted.split_once('=') {
-        Some((name, value)) => network.spec.labels.get(name).is_some_and(|own| own == value),
-        None => network.spec.labels.contains_key(wanted),
-    };
     let created = system_time(&network.meta.created_at);
     until.as_ref().is_none_or(|until| created < system_time(until))
-        && labels.iter().all(has)
-        && !without_labels.iter().any(has)
+        && matches_labels(&network.spec.labels, labels, without_labels)
 }
 
 #[cfg(test)]

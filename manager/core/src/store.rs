@@ -49,6 +49,7 @@ pub use unique_keys::Claim;
 pub use volume::Volume;
 
 pub(crate) use object::container_name;
+pub(crate) use reference::for_object as references;
 
 use events::History;
 use index::Indexes;

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use shoal_core::image::registry;
 use shoal_core::orchestrator::counts;
-use shoal_core::placement::PlacementRules;
-use shoal_core::store::Task;
+use shoal_core::secrets_configs::PayloadUpdate;
 use shoal_core::volume_operation::backup::{start_backup, start_restore};
-use shoal_core::{lookup, network, volume, volume_operation};
+use shoal_core::{lookup, network, view, volume, volume_operation};
 use shoal_proto::v1;
 use shoal_proto::v1::control_server::Control;
 use shoal_proto::v1::{
@@ -17,29 +16,31 @@ use shoal_proto::v1::{
     CreateNetworkResponse, CreatePayloadRequest, CreatePayloadResponse, CreateServiceRequest,
     CreateServiceResponse, DeployStackRequest, DeployStackResponse, GetClusterRequest,
     GetClusterResponse, GetInfoRequest, GetInfoResponse, GetJoinTokenRequest, GetJoinTokenResponse,
-    GetNetworkRequest, GetNetworkResponse, GetNodeRequest, GetNodeResponse, GetPayloadRequest,
-    GetPayloadResponse, GetServiceRequest, GetServiceResponse, GetUnlockKeyRequest,
-    GetUnlockKeyResponse, HistoryEntry, ListNetworksRequest, ListNetworksResponse,
-    ListNodesRequest, ListNodesResponse, ListPayloadsRequest, ListPayloadsResponse,
-    ListServicesRequest, ListServicesResponse, ListStacksRequest, ListStacksResponse,
-    ListTasksRequest, ListTasksResponse, LogEntry, LogsRequest, MoveVolumeRequest,
-    PruneNetworksRequest, PruneNetworksResponse, PruneRegistryRequest, PruneRegistryResponse,
-    RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse,
-    RemovePayloadRequest, RemovePayloadResponse, RemoveServiceRequest, RemoveServiceResponse,
-    RemoveStackRequest, RemoveStackResponse, RestoreVolumeRequest, RollbackServiceRequest,
-    RollbackServiceResponse, RolloutStatus, RotateCaRequest, RotateCaResponse, ScaleServiceRequest,
-    ScaleServiceResponse, StartVolumeImportRequest, UpdateClusterRequest, UpdateClusterResponse,
-    UpdateNodeRequest, UpdateNodeResponse, UpdatePayloadRequest, UpdatePayloadResponse,
-    UpdateServiceRequest, UpdateServiceResponse, VolumeOperationRequest, VolumeOperationStatus,
-    VolumeSnapshots, WatchEvent, WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
+    GetNetworkRequest, GetNetworkResponse, GetNodeRequest, GetNodeResponse, GetServiceRequest,
+    GetServiceResponse, GetUnlockKeyRequest, GetUnlockKeyResponse, HistoryEntry,
+    ListNetworksRequest, ListNetworksResponse, ListNodesRequest, ListNodesResponse,
+    ListPayloadsRequest, ListPayloadsResponse, ListServicesRequest, ListServicesResponse,
+    ListStacksRequest, ListStacksResponse, ListTasksRequest, ListTasksResponse, LogEntry,
+    LogsRequest, MoveVolumeRequest, PruneNetworksRequest, PruneNetworksResponse,
+    PruneRegistryRequest, PruneRegistryResponse, RemoveNetworkRequest, RemoveNetworkResponse,
+    RemoveNodeRequest, RemoveNodeResponse, RemovePayloadRequest, RemovePayloadResponse,
+    RemoveServiceRequest, RemoveServiceResponse, RemoveStackRequest, RemoveStackResponse,
+    RestoreVolumeRequest, RollbackServiceRequest, RollbackServiceResponse, RolloutStatus,
+    RotateCaRequest, RotateCaResponse, ScaleServiceRequest, ScaleServiceResponse,
+    StartVolumeImportRequest, UpdateClusterRequest, UpdateClusterResponse, UpdateNodeRequest,
+    UpdateNodeResponse, UpdatePayloadRequest, UpdatePayloadResponse, UpdateServiceRequest,
+    UpdateServiceResponse, VolumeOperationRequest, VolumeOperationStatus, VolumeSnapshots,
+    WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
 };
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::error::not_found;
+use super::error::{missing_field, not_found};
+use super::paging::Page;
+use super::secrets_configs::registry_kind;
 use super::{
-    Api, cluster, events, logs, networks, nodes, rollout, secrets_configs, view, volume_operations,
-    volumes, watch,
+    Api, allows_stale, cluster, events, lists, logs, networks, nodes, rollout, secrets_configs,
+    volume_operations, watch,
 };
 
 #[tonic::async_trait]
@@ -57,11 +58,7 @@ impl Control for Api {
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let group = nodes::Group::from_raft(&self.shared.raft);
-        let rules = PlacementRules::from_constraints(&request.into_inner().constraints);
-        let nodes = store.nodes().filter(|node| rules.violation(node).is_none());
-        let nodes = nodes.map(|node| nodes::to_api(&store, &group, node));
-        Ok(Response::new(ListNodesResponse { nodes: nodes.collect() }))
+        lists::nodes(&store, &self.shared.raft.group(), request.get_ref()).map(Response::new)
     }
 
     async fn get_node(
@@ -71,7 +68,7 @@ impl Control for Api {
         let store = self.store_for(&request).await?;
         let node = lookup::node(&store, &request.into_inner().node).map_err(not_found)?;
         Ok(Response::new(GetNodeResponse {
-            node: Some(nodes::to_api(&store, &nodes::Group::from_raft(&self.shared.raft), node)),
+            node: Some(view::node(&store, &self.shared.raft.group(), node)),
         }))
     }
 
@@ -110,7 +107,7 @@ impl Control for Api {
         request: Request<v1::ListClusterVolumesRequest>,
     ) -> Result<Response<v1::ListClusterVolumesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        Ok(Response::new(volumes::list(&store)))
+        lists::volumes(&store, request.get_ref()).map(Response::new)
     }
 
     async fn back_up_volume(
@@ -189,8 +186,7 @@ impl Control for Api {
         request: Request<ListStacksRequest>,
     ) -> Result<Response<ListStacksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let stacks = store.stacks().map(|stack| view::stack_summary(&store, stack)).collect();
-        Ok(Response::new(ListStacksResponse { stacks }))
+        lists::stacks(&store, request.get_ref()).map(Response::new)
     }
 
     async fn remove_stack(
@@ -205,18 +201,7 @@ impl Control for Api {
         request: Request<ListServicesRequest>,
     ) -> Result<Response<ListServicesResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let name = request.into_inner().stack;
-        let stack = match name.as_str() {
-            "" => None,
-            name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
-        };
-        let services = store.services().filter(|service| stack.is_none() || service.stack == stack);
-        let mut services: Vec<_> =
-            services.map(|service| view::service_summary(&store, service)).collect();
-        services.sort_by_key(|summary| {
-            summary.service.as_ref().and_then(|s| s.spec.as_ref()).map(|spec| spec.name.clone())
-        });
-        Ok(Response::new(ListServicesResponse { services }))
+        lists::services(&store, request.get_ref()).map(Response::new)
     }
 
     async fn get_service(
@@ -256,38 +241,45 @@ impl Control for Api {
         &self,
         request: Request<CreatePayloadRequest>,
     ) -> Result<Response<CreatePayloadResponse>, Status> {
-        self.handle_create_payload(request.into_inner()).await.map(Response::new)
+        let CreatePayloadRequest { spec, data } = request.into_inner();
+        let spec = spec.ok_or_else(|| missing_field("spec"))?;
+        registry_kind(spec.kind())?;
+        let id = self.handle_create_payload(&spec, &data).await?;
+        Ok(Response::new(CreatePayloadResponse { id }))
     }
 
     async fn update_payload(
         &self,
         request: Request<UpdatePayloadRequest>,
     ) -> Result<Response<UpdatePayloadResponse>, Status> {
-        self.handle_update_payload(request.into_inner()).await.map(Response::new)
+        let kind = registry_kind(request.get_ref().kind())?;
+        let UpdatePayloadRequest { payload, data, add_labels, remove_labels, .. } =
+            request.into_inner();
+        let update = PayloadUpdate { data, add_labels, remove_labels };
+        let (id, _) = self.handle_update_payload(kind, &payload, &update).await?;
+        Ok(Response::new(UpdatePayloadResponse { id }))
     }
 
     async fn list_payloads(
         &self,
         request: Request<ListPayloadsRequest>,
     ) -> Result<Response<ListPayloadsResponse>, Status> {
+        let kind = registry_kind(request.get_ref().kind())?;
         let store = self.store_for(&request).await?;
-        let kind = request.into_inner().kind();
-        Ok(Response::new(ListPayloadsResponse { payloads: secrets_configs::list(&store, kind) }))
-    }
-
-    async fn get_payload(
-        &self,
-        request: Request<GetPayloadRequest>,
-    ) -> Result<Response<GetPayloadResponse>, Status> {
-        let store = self.store_for(&request).await?;
-        secrets_configs::get(&store, &request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let page = Page::parse(request.page_size, &request.page_token)?;
+        let (payloads, next_page_token) =
+            secrets_configs::list(&store, kind, &request.name_prefix, &request.labels, &page);
+        Ok(Response::new(ListPayloadsResponse { payloads, next_page_token }))
     }
 
     async fn remove_payload(
         &self,
         request: Request<RemovePayloadRequest>,
     ) -> Result<Response<RemovePayloadResponse>, Status> {
-        self.handle_remove_payload(request.into_inner()).await.map(Response::new)
+        let kind = registry_kind(request.get_ref().kind())?;
+        let name = self.handle_remove_payload(kind, &request.get_ref().payload).await?;
+        Ok(Response::new(RemovePayloadResponse { name }))
     }
 
     async fn scale_service(
@@ -309,16 +301,7 @@ impl Control for Api {
         request: Request<ListTasksRequest>,
     ) -> Result<Response<ListTasksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let request = request.into_inner();
-        let filter = view::TaskFilter::parse(&store, &request).map_err(not_found)?;
-        let mut tasks: Vec<&Task> =
-            store.tasks().map(|task| &**task).filter(|task| filter.matches(&store, task)).collect();
-        tasks.sort_by(|a, b| {
-            let newest_first = b.meta.created_version.cmp(&a.meta.created_version);
-            (&a.service_name, a.slot).cmp(&(&b.service_name, b.slot)).then(newest_first)
-        });
-        let tasks = tasks.into_iter().map(|task| view::task(&store, task)).collect();
-        Ok(Response::new(ListTasksResponse { tasks }))
+        lists::tasks(&store, request.get_ref()).map(Response::new)
     }
 
     async fn list_networks(
@@ -326,8 +309,7 @@ impl Control for Api {
         request: Request<ListNetworksRequest>,
     ) -> Result<Response<ListNetworksResponse>, Status> {
         let store = self.store_for(&request).await?;
-        let networks = store.networks().map(|network| (&**network).into()).collect();
-        Ok(Response::new(ListNetworksResponse { networks }))
+        lists::networks(&store, request.get_ref()).map(Response::new)
     }
 
     async fn get_network(
@@ -370,15 +352,13 @@ impl Control for Api {
         pruned.map(|(names, _)| Response::new(PruneNetworksResponse { names }))
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchEvent, Status>> + Send>>;
+    type WatchStream = watch::Responses;
 
     async fn watch(
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.store_for(&request).await?;
-        let stream = watch::stream(self.shared.raft.clone(), request.into_inner());
-        Ok(Response::new(stream.map_err(not_found)?))
+        self.handle_watch(request).await.map(Response::new)
     }
 
     type WatchRolloutStream = Pin<Box<dyn Stream<Item = Result<RolloutStatus, Status>> + Send>>;
@@ -399,7 +379,8 @@ impl Control for Api {
     ) -> Result<Response<Self::WatchHistoryStream>, Status> {
         self.store_for(&request).await?;
         let raft = self.shared.raft.clone();
-        Ok(Response::new(events::stream(raft, request.into_inner())))
+        let allows_stale = allows_stale(&request)?;
+        Ok(Response::new(events::stream(raft, request.into_inner(), allows_stale)))
     }
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<LogEntry, Status>> + Send>>;

@@ -8,8 +8,13 @@ use tonic::Status;
 
 use super::{networks, secrets_configs};
 
-/// Error metadata key for the offending compose file path, such as `services/web/ports`.
-const SOURCE_PATH_KEY: &str = "shoal-place";
+pub(super) fn missing_field(field: &str) -> Status {
+    Status::invalid_argument(format!("the request has no {field}")).with_field(field)
+}
+
+pub(super) fn shutting_down() -> Status {
+    Status::unavailable("this manager is shutting down; try again")
+}
 
 pub(super) fn not_found(error: LookupError) -> Status {
     match &error {
@@ -22,12 +27,12 @@ pub(super) fn not_found(error: LookupError) -> Status {
     }
 }
 
-/// Adds the offending compose file path to a status's metadata.
-pub(super) fn with_source_path(path: Option<String>, mut status: Status) -> Status {
-    if let Some(path) = path.and_then(|path| path.parse().ok()) {
-        status.metadata_mut().insert(SOURCE_PATH_KEY, path);
+/// Adds the offending compose file path, such as `services/web/ports`, to a status's details.
+pub(super) fn with_source_path(path: Option<String>, status: Status) -> Status {
+    match path {
+        Some(path) => status.with_field(&path),
+        None => status,
     }
-    status
 }
 
 pub(super) fn deploy_status(error: DeployError) -> Status {

@@ -1,20 +1,22 @@
 //! Streams past and live cluster events.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
-use tokio::sync::broadcast::error::RecvError;
 use tokio_stream::Stream;
 use tonic::Status;
 
+use super::error::shutting_down;
+use crate::linearizable_read::quorum_lost;
 use crate::raft::Raft;
 
 type Entries = Pin<Box<dyn Stream<Item = Result<HistoryEntry, Status>> + Send>>;
 
 /// Streams the requested events until the request's `until` time.
-pub(super) fn stream(raft: Raft, request: WatchHistoryRequest) -> Entries {
+pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: bool) -> Entries {
     let since = request.since.as_ref().map(system_time);
     let until = request.until.as_ref().map(system_time);
     let is_wanted = move |entry: &HistoryEntry| {
@@ -22,15 +24,13 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest) -> Entries {
         since.is_none_or(|since| time >= since) && until.is_none_or(|until| time <= until)
     };
     Box::pin(async_stream::try_stream! {
-        let (store, mut commits) = raft.commits();
-        let newest = store.history(0).last().map_or(0, |entry| entry.number);
         let mut last = match (request.after, since) {
-            (0, None) => newest,
+            (0, None) => raft.store().history(0).last().map_or(0, |entry| entry.number),
             (after, _) => after,
         };
-        let mut entries = store.history(last);
-        drop(store);
+        let mut quorum_lost = Box::pin(quorum_lost(&raft));
         loop {
+            let (index, entries) = entries_after(&raft, last)?;
             for entry in entries {
                 last = entry.number;
                 if is_wanted(&entry) {
@@ -42,15 +42,28 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest) -> Entries {
                 return;
             }
             let left = left.and_then(Result::ok).unwrap_or_default();
-            let commit = tokio::select! {
-                commit = commits.recv() => commit,
+            let changed = tokio::select! {
+                is_running = raft.store_until(|store| store.version() != index) => {
+                    if is_running { Ok(()) } else { Err(shutting_down()) }
+                }
+                status = &mut quorum_lost, if !allows_stale => Err(status),
                 () = tokio::time::sleep(left), if until.is_some() => return,
             };
-            entries = match commit {
-                Ok(commit) => commit.store.history(last),
-                Err(RecvError::Lagged(_)) => raft.store().history(last),
-                Err(RecvError::Closed) => Err(Status::unavailable("this manager is shutting down; try again"))?,
-            };
+            changed?;
         }
     })
+}
+
+/// Returns the current Raft index and the entries after number `last`. Fails if some of them have
+/// expired, unless `last` is 0.
+fn entries_after(raft: &Raft, last: u64) -> Result<(u64, Vec<Arc<HistoryEntry>>), Status> {
+    let store = raft.store();
+    let entries = store.history(last);
+    let expired = entries.last().map_or(0, |newest| newest.number - last) - entries.len() as u64;
+    if last > 0 && expired > 0 {
+        return Err(Status::out_of_range(format!(
+            "{expired} events expired before they were read; restart the stream from a point in time"
+        )));
+    }
+    Ok((store.version(), entries))
 }

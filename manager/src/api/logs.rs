@@ -108,7 +108,7 @@ pub(super) fn stream(
         if !options.follow {
             subscription.close();
         }
-        reader.options.tail = -1;
+        reader.options.tail = None;
         loop {
             // Tasks that may need a new log request.
             let mut found = None;

@@ -1,15 +1,13 @@
 //! Control API handlers for listing, updating and removing nodes.
 
-use std::collections::BTreeSet;
-
 use shoal_core::lookup;
 use shoal_core::node::{self, NodeError, NodeUpdate};
-use shoal_core::scheduler;
 use shoal_core::store::{Node, Store};
+use shoal_core::view;
 use shoal_core::volume::{self, DataAtRisk};
 use shoal_proto::v1::{
-    ErrorReason, ManagerState, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest,
-    RemoveNodeResponse, UpdateNodeRequest, UpdateNodeResponse,
+    ErrorReason, NodeAvailability, NodeRole, NodeState, RemoveNodeRequest, RemoveNodeResponse,
+    UpdateNodeRequest, UpdateNodeResponse,
 };
 use shoal_proto::{NodeId, StatusExt};
 use tonic::{Response, Status};
@@ -23,38 +21,6 @@ pub(super) fn leader(store: &Store, raft: &Raft) -> Option<NodeId> {
     let leader = raft.status().leader;
     let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == leader))?;
     Some(node.id)
-}
-
-/// Raft state that is not in the store: the leader and the voters.
-pub(super) struct Group {
-    leader: u64,
-    voters: BTreeSet<u64>,
-}
-
-impl Group {
-    pub(super) fn from_raft(raft: &Raft) -> Self {
-        Self { leader: raft.status().leader, voters: raft.members().voters }
-    }
-}
-
-/// Converts a node to its API form, adding its manager status and capacity.
-pub(super) fn to_api(store: &Store, group: &Group, node: &Node) -> shoal_proto::v1::Node {
-    let mut view = shoal_proto::v1::Node::from(node);
-    view.leader = node.raft_id.is_some_and(|id| id.get() == group.leader);
-    let is_voter = node.raft_id.is_some_and(|id| group.voters.contains(&id.get()));
-    let state = match node.spec.role() {
-        NodeRole::Worker => ManagerState::None,
-        NodeRole::Manager if view.leader => ManagerState::Leader,
-        NodeRole::Manager if !is_voter => ManagerState::Joining,
-        NodeRole::Manager if node.status.state() == NodeState::Ready => ManagerState::Reachable,
-        NodeRole::Manager => ManagerState::Unreachable,
-    };
-    view.set_manager(state);
-    let capacity = scheduler::node_capacity(store, node);
-    view.reserved = Some(capacity.reserved);
-    view.free = Some(capacity.free);
-    view.free_generic_resources = capacity.free_generic;
-    view
 }
 
 /// Returns the addresses of the ready managers.
@@ -115,8 +81,8 @@ impl Api {
                 Ok(node.id)
             })
             .await?;
-        let group = Group::from_raft(&self.shared.raft);
-        let node = store.node(id).map(|node| to_api(&store, &group, node));
+        let group = self.shared.raft.group();
+        let node = store.node(id).map(|node| view::node(&store, &group, node));
         Ok(Response::new(UpdateNodeResponse { node }))
     }
 

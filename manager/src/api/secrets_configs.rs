@@ -1,18 +1,21 @@
-//! Control API handlers for secrets and configs. Secret data is write-only.
+//! Handlers for secrets, configs and registry records, which are all stored as payloads. Secret
+//! data is write-only.
+
+mod configs;
+mod secrets;
 
 use std::collections::BTreeSet;
 
 use shoal_core::secrets_configs::{self, PayloadError, PayloadUpdate};
-use shoal_core::store::{Payload, Store};
-use shoal_proto::v1::{
-    CreatePayloadRequest, CreatePayloadResponse, ErrorReason, GetPayloadRequest,
-    GetPayloadResponse, PayloadKind, PayloadSummary, RemovePayloadRequest, RemovePayloadResponse,
-    UpdatePayloadRequest, UpdatePayloadResponse,
-};
+use shoal_core::store::Store;
+use shoal_core::view;
+use shoal_proto::spec::label::matches_labels;
+use shoal_proto::v1::{ErrorReason, PayloadKind, PayloadSpec, PayloadSummary};
 use shoal_proto::{StackId, StatusExt};
 use tonic::Status;
 
 use super::Api;
+use super::paging::Page;
 
 pub(super) fn to_status(error: PayloadError) -> Status {
     let message = error.to_string();
@@ -39,22 +42,16 @@ pub(super) fn to_status(error: PayloadError) -> Status {
     }
 }
 
-fn without_data(payload: &Payload) -> shoal_proto::v1::Payload {
-    (&Payload { data: [].into(), ..payload.clone() }).into()
-}
-
-fn summary(store: &Store, newest: &Payload) -> PayloadSummary {
-    let (kind, name) = (newest.kind(), &newest.spec.name);
-    // A tag's data is just a digest, which is short and not secret.
-    let shown = match kind {
-        PayloadKind::Tag => newest.into(),
-        _ => without_data(newest),
-    };
-    PayloadSummary {
-        payload: Some(shown),
-        size: newest.data.len() as u64,
-        services: secrets_configs::users(store, kind, name),
-        versions: store.payload_versions(kind, name).count() as u64,
+/// Checks that the payload calls of the `Control` service may access `kind`.
+pub(super) fn registry_kind(kind: PayloadKind) -> Result<PayloadKind, Status> {
+    use PayloadKind::{Login, Manifest, RegistryUser, Tag};
+    match kind {
+        Login | RegistryUser | Manifest | Tag => Ok(kind),
+        _ => Err(Status::invalid_argument(
+            "invalid payload kind: expected LOGIN, REGISTRY_USER, MANIFEST or TAG; secrets and \
+             configs have their own services",
+        )
+        .with_field("kind")),
     }
 }
 
@@ -64,23 +61,19 @@ fn names(store: &Store, kind: PayloadKind, stack: Option<StackId>) -> BTreeSet<&
     wanted.map(|payload| payload.spec.name.as_str()).collect()
 }
 
-pub(super) fn list(store: &Store, kind: PayloadKind) -> Vec<PayloadSummary> {
-    let names = names(store, kind, None).into_iter();
-    let newest = names.filter_map(|name| store.newest_payload(kind, name));
-    newest.map(|newest| summary(store, newest)).collect()
-}
-
-pub(super) fn get(
+/// Returns a page of the latest versions, and the next page token.
+pub(super) fn list(
     store: &Store,
-    request: &GetPayloadRequest,
-) -> Result<GetPayloadResponse, Status> {
+    kind: PayloadKind,
+    name_prefix: &str,
+    labels: &[String],
+    page: &Page,
+) -> (Vec<PayloadSummary>, String) {
+    let names = names(store, kind, None).into_iter().filter(|name| name.starts_with(name_prefix));
     let newest =
-        secrets_configs::find(store, request.kind(), &request.payload).map_err(to_status)?;
-    let shown = match newest.kind() {
-        PayloadKind::Config => (&**newest).into(),
-        _ => without_data(newest),
-    };
-    Ok(GetPayloadResponse { payload: Some(shown), summary: Some(summary(store, newest)) })
+        names.filter_map(|name| Some((name.to_owned(), store.newest_payload(kind, name)?)));
+    let wanted = newest.filter(|(_, newest)| matches_labels(&newest.spec.labels, labels, &[]));
+    page.fill(wanted, |newest| view::payload_summary(store, newest))
 }
 
 /// Returns the names of a stack's secrets and configs.
@@ -90,52 +83,41 @@ pub(super) fn stack_payload_names(store: &Store, stack: StackId) -> (Vec<String>
 }
 
 impl Api {
+    /// Creates a payload and returns its ID.
     pub(super) async fn handle_create_payload(
         &self,
-        request: CreatePayloadRequest,
-    ) -> Result<CreatePayloadResponse, Status> {
-        let CreatePayloadRequest { spec, data } = request;
-        let spec = spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))?;
-        let (id, store) = self
-            .change(|store, context, changes| {
-                secrets_configs::create(store, spec.clone(), &data, context, changes)
-                    .map_err(to_status)
-            })
-            .await?;
-        let payload = store.payload(id).map(|payload| without_data(payload));
-        Ok(CreatePayloadResponse { payload })
+        spec: &PayloadSpec,
+        data: &[u8],
+    ) -> Result<String, Status> {
+        let created = self.change(|store, context, changes| {
+            secrets_configs::create(store, spec.clone(), data, context, changes).map_err(to_status)
+        });
+        Ok(created.await?.0.to_string())
     }
 
+    /// Updates a payload. Returns the ID of its latest version and the services that are updated.
     pub(super) async fn handle_update_payload(
         &self,
-        request: UpdatePayloadRequest,
-    ) -> Result<UpdatePayloadResponse, Status> {
-        let (kind, name) = (request.kind(), request.payload);
-        let update = PayloadUpdate {
-            data: request.data,
-            add_labels: request.add_labels,
-            remove_labels: request.remove_labels,
-        };
-        let ((id, services), store) = self
-            .change(|store, context, changes| {
-                secrets_configs::update(store, kind, &name, &update, context, changes)
-                    .map_err(to_status)
-            })
-            .await?;
-        let payload = store.payload(id).map(|payload| without_data(payload));
-        Ok(UpdatePayloadResponse { payload, services })
+        kind: PayloadKind,
+        name: &str,
+        update: &PayloadUpdate,
+    ) -> Result<(String, Vec<String>), Status> {
+        let updated = self.change(|store, context, changes| {
+            secrets_configs::update(store, kind, name, update, context, changes).map_err(to_status)
+        });
+        let ((id, services), _) = updated.await?;
+        Ok((id.to_string(), services))
     }
 
+    /// Removes a payload and returns its name.
     pub(super) async fn handle_remove_payload(
         &self,
-        request: RemovePayloadRequest,
-    ) -> Result<RemovePayloadResponse, Status> {
-        let (name, _) = self
-            .change(|store, _, changes| {
-                secrets_configs::remove(store, request.kind(), &request.payload, changes)
-                    .map_err(to_status)
-            })
-            .await?;
-        Ok(RemovePayloadResponse { name })
+        kind: PayloadKind,
+        name: &str,
+    ) -> Result<String, Status> {
+        let removed = self.change(|store, _, changes| {
+            secrets_configs::remove(store, kind, name, changes).map_err(to_status)
+        });
+        Ok(removed.await?.0)
     }
 }

@@ -37,8 +37,10 @@ macro_rules! services {
 
 services! {
     audit_server::AuditServer,
+    configs_server::ConfigsServer,
     control_server::ControlServer,
     stacks_server::StacksServer,
+    secrets_server::SecretsServer,
     tokens_server::TokensServer,
 }
 

@@ -11,10 +11,10 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::Api;
-use super::error::{deploy_status, not_found};
+use super::error::{deploy_status, missing_field, not_found};
 
 fn spec<T>(spec: Option<T>) -> Result<T, Status> {
-    spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))
+    spec.ok_or_else(|| missing_field("spec"))
 }
 
 impl Api {
@@ -55,7 +55,8 @@ impl Api {
         let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
-                let spec = requested.clone();
+                let mut spec = requested.clone();
+                spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
                 registry_auth::set_for_service(
@@ -99,6 +100,7 @@ impl Api {
     ) -> Result<ScaleServiceResponse, Status> {
         let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: false };
         let ScaleServiceRequest { service: name, replicas, .. } = request;
+        let replicas = replicas.ok_or_else(|| missing_field("replicas"))?;
         let ((id, warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;

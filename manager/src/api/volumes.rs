@@ -1,23 +1,16 @@
 //! Control API handlers for volume records.
 
 use shoal_core::lookup;
-use shoal_core::store::Store;
 use shoal_core::volume::{self, ReclaimError, VolumeError};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
-    AdoptVolumeRequest, ClusterVolume, ErrorReason, ListClusterVolumesResponse, NodeState,
-    ReclaimNodeRequest, ReclaimNodeResponse,
+    AdoptVolumeRequest, ClusterVolume, ErrorReason, NodeState, ReclaimNodeRequest,
+    ReclaimNodeResponse,
 };
 use tonic::Status;
 
 use super::Api;
 use super::error::not_found;
-
-pub(super) fn list(store: &Store) -> ListClusterVolumesResponse {
-    let mut volumes: Vec<ClusterVolume> = store.volumes().map(|one| (&**one).into()).collect();
-    volumes.sort_by(|a, b| (&a.name, &a.node_name).cmp(&(&b.name, &b.node_name)));
-    ListClusterVolumesResponse { volumes }
-}
 
 fn to_status(error: VolumeError) -> Status {
     let refused = Status::failed_precondition(error.to_string());

@@ -1,137 +1,167 @@
-//! The `Watch` stream: a snapshot of the existing objects, followed by changes.
+//! The `Watch` stream: a snapshot or the missed changes, followed by batches of changes.
+//!
+//! Nothing is queued for a client. A watch holds only the keys that it has yet to send, and builds
+//! each batch from the latest state when the client is ready for it.
 
-use std::collections::BTreeSet;
+mod feed;
+
 use std::pin::Pin;
+use std::sync::Arc;
+use std::vec;
 
-use shoal_core::lookup::{self, LookupError};
-use shoal_core::store::{Event, Key, Object, Store};
-use shoal_proto::v1::watch_event::Event as Wire;
-use shoal_proto::v1::{RemovedObject, WatchEvent, WatchRequest};
-use shoal_proto::{NodeId, ServiceId, StackId};
-use tokio::sync::broadcast::error::RecvError;
+use prost::Message as _;
+use shoal_core::store::Store;
+use shoal_core::watch::{Filter, Subject};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{WatchRequest, WatchResponse};
+use tokio::sync::watch::Receiver;
 use tokio_stream::Stream;
-use tonic::Status;
+use tonic::{Request, Status};
 
-use super::nodes;
+pub(super) use feed::SharedFeed;
+
+use super::error::{not_found, shutting_down};
+use super::{Api, allows_stale};
 use crate::raft::Raft;
+use feed::Frame;
 
-/// Selects the objects of a watch. Service IDs are remembered, so that a task's removal is reported
-/// even if its service was deleted with it.
-struct Filter {
-    all: bool,
-    stack: Option<StackId>,
-    services: BTreeSet<ServiceId>,
-    node: Option<NodeId>,
-}
+/// Size in bytes at which a batch is complete.
+const MAX_BATCH_BYTES: usize = 64 << 10;
 
-impl Filter {
-    fn parse(store: &Store, request: &WatchRequest) -> Result<Self, LookupError> {
-        let stack = match request.stack.as_str() {
-            "" => None,
-            name => Some(lookup::stack(store, name)?.id),
+pub(super) type Responses = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+
+impl Api {
+    pub(super) async fn handle_watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> Result<Responses, Status> {
+        self.store_for(&request).await?;
+        let (allows_stale, request) = (allows_stale(&request)?, request.into_inner());
+        let raft = self.shared.raft.clone();
+        let store = raft.store();
+        let filter = Filter::parse(&store, &request).map_err(not_found)?;
+        let index = resume_index(&store, &request.resume_token)?;
+        let feed = self.shared.watch_feed.get_or_start(&raft);
+        let mut frames = feed.frames.clone();
+        let is_current = |frame: &Arc<Frame>| frame.store.version() >= store.version();
+        frames.wait_for(is_current).await.map(drop).map_err(|_| shutting_down())?;
+        let mut watcher = Watcher {
+            raft,
+            frames,
+            filter,
+            omit_task_specs: request.omit_task_specs,
+            index,
+            frame: None,
+            must_reset: false,
+            pending: Vec::new().into_iter(),
         };
-        let mut services = BTreeSet::new();
-        if !request.service.is_empty() {
-            services.insert(lookup::service(store, &request.service)?.id);
-        }
-        let node = match request.node.as_str() {
-            "" => None,
-            name => Some(lookup::node(store, name)?.id),
-        };
-        let all = stack.is_none() && services.is_empty() && node.is_none();
-        Ok(Self { all, stack, services, node })
-    }
-
-    fn wants(&mut self, object: &Object) -> bool {
-        if self.all {
-            return true;
-        }
-        match object {
-            Object::Service(service) => {
-                if self.stack.is_some() && service.stack == self.stack {
-                    self.services.insert(service.id);
+        Ok(Box::pin(async_stream::try_stream! {
+            let mut quorum = feed.quorum.clone();
+            // The feed stops with its last reference.
+            let _feed = feed;
+            quorum.mark_unchanged();
+            let mut is_response_due = true;
+            loop {
+                watcher.advance();
+                while std::mem::take(&mut is_response_due) || watcher.has_pending() {
+                    yield watcher.next_batch();
                 }
-                self.services.contains(&service.id)
-            }
-            Object::Task(task) => {
-                self.services.contains(&task.service)
-                    || (self.node.is_some() && task.node == self.node)
-            }
-            Object::Network(network) => self.stack.is_some() && network.stack == self.stack,
-            Object::Stack(stack) => self.stack == Some(stack.id),
-            Object::Node(node) => self.node == Some(node.id),
-            _ => false,
-        }
-    }
-}
-
-/// Converts an object to a watch event. Returns `None` for the cluster object, which holds token
-/// secrets, and for payloads and standalone containers, which have their own APIs.
-fn wire(store: &Store, raft: &Raft, object: &Object) -> Option<WatchEvent> {
-    let event = match object {
-        Object::Node(object) => {
-            Wire::Node(nodes::to_api(store, &nodes::Group::from_raft(raft), object))
-        }
-        Object::Service(object) => Wire::Service((&**object).into()),
-        Object::Task(object) => Wire::Task((&**object).into()),
-        Object::Network(object) => Wire::Network((&**object).into()),
-        Object::Stack(object) => Wire::Stack((&**object).into()),
-        _ => return None,
-    };
-    Some(WatchEvent { event: Some(event) })
-}
-
-fn removed(object: &Object) -> Option<WatchEvent> {
-    let (kind, id) = match object.key() {
-        Key::Node(id) => ("node", id.to_string()),
-        Key::Service(id) => ("service", id.to_string()),
-        Key::Task(id) => ("task", id.to_string()),
-        Key::Network(id) => ("network", id.to_string()),
-        Key::Stack(id) => ("stack", id.to_string()),
-        _ => return None,
-    };
-    let object = RemovedObject { kind: kind.to_owned(), id };
-    Some(WatchEvent { event: Some(Wire::Removed(object)) })
-}
-
-type Events = Pin<Box<dyn Stream<Item = Result<WatchEvent, Status>> + Send>>;
-
-pub(super) fn stream(raft: Raft, request: WatchRequest) -> Result<Events, LookupError> {
-    let (store, mut commits) = raft.commits();
-    let mut filter = Filter::parse(&store, &request)?;
-    Ok(Box::pin(async_stream::try_stream! {
-        for object in store.objects() {
-            if filter.wants(&object) && let Some(event) = wire(&store, &raft, &object) {
-                yield event;
-            }
-        }
-        yield WatchEvent { event: Some(Wire::Synced(true)) };
-        let first = store.version();
-        drop(store);
-        loop {
-            let commit = match commits.recv().await {
-                Ok(commit) => commit,
-                Err(RecvError::Closed) => return,
-                Err(RecvError::Lagged(missed)) => Err(Status::data_loss(format!(
-                    "the watch fell behind and missed {missed} changes; restart the watch"
-                )))?,
-            };
-            if commit.index <= first {
-                continue;
-            }
-            if commit.from_snapshot {
-                Err(Status::data_loss("this manager restored a snapshot and skipped changes; restart the watch"))?;
-            }
-            for event in commit.events.iter() {
-                let message = match event {
-                    Event::Put { new, .. } if filter.wants(new) => wire(&commit.store, &raft, new),
-                    Event::Deleted(old) if filter.wants(old) => removed(old),
-                    _ => None,
+                let is_heartbeat = tokio::select! {
+                    changed = watcher.frames.changed() => changed.map(|()| false),
+                    checked = quorum.changed() => checked.map(|()| true),
                 };
-                if let Some(message) = message {
-                    yield message;
+                is_response_due = is_heartbeat.map_err(|_| shutting_down())?;
+                if is_response_due && !allows_stale {
+                    let checked = quorum.borrow().clone();
+                    checked?;
                 }
             }
+        }))
+    }
+}
+
+/// The position of one client.
+struct Watcher {
+    raft: Raft,
+    frames: Receiver<Arc<Frame>>,
+    filter: Filter,
+    omit_task_specs: bool,
+    /// The Raft index that the client reaches once it has received `pending`.
+    index: Option<u64>,
+    /// The number of the frame with that index.
+    frame: Option<u64>,
+    must_reset: bool,
+    pending: vec::IntoIter<Subject>,
+}
+
+impl Watcher {
+    /// Determines the subjects that take the client to the latest frame.
+    fn advance(&mut self) {
+        let frame = Arc::clone(&self.frames.borrow_and_update());
+        let changed = self.changes_until(&frame);
+        self.must_reset = changed.is_none();
+        self.pending = changed.unwrap_or_else(|| self.filter.snapshot(&frame.store)).into_iter();
+        (self.index, self.frame) = (Some(frame.store.version()), Some(frame.number));
+    }
+
+    /// Returns `None` if the client needs a snapshot.
+    fn changes_until(&self, frame: &Frame) -> Option<Vec<Subject>> {
+        let (filter, store) = (&self.filter, &frame.store);
+        Some(match self.frame.map(|number| frame.number - number) {
+            Some(0) => Vec::new(),
+            Some(1) => {
+                let is_wanted = |&subject: &Subject| {
+                    filter.matches(store, subject) || filter.matches(&frame.previous_store, subject)
+                };
+                frame.changed.as_ref()?.iter().copied().filter(is_wanted).collect()
+            }
+            _ => {
+                let changed = self.raft.changed_since(self.index?, store)?.into_iter();
+                changed.filter(|&subject| filter.may_have_matched(store, subject)).collect()
+            }
+        })
+    }
+
+    fn has_pending(&self) -> bool {
+        self.must_reset || !self.pending.as_slice().is_empty()
+    }
+
+    fn next_batch(&mut self) -> WatchResponse {
+        let frame = Arc::clone(&self.frames.borrow());
+        let reset = std::mem::take(&mut self.must_reset);
+        let (mut response, mut bytes) = (WatchResponse { reset, ..WatchResponse::default() }, 0);
+        while bytes < MAX_BATCH_BYTES
+            && let Some(subject) = self.pending.next()
+        {
+            let event = match self.filter.matches(&frame.store, subject) {
+                true => frame.event(subject, self.omit_task_specs),
+                false => subject.removal(),
+            };
+            bytes += event.encoded_len();
+            response.events.push(event);
         }
-    }))
+        if let Some(index) = self.index.filter(|_| !self.has_pending()) {
+            (response.synced, response.index) = (true, index);
+            response.resume_token = format!("{}.{index}", log_identity(&frame.store));
+        }
+        response
+    }
+}
+
+/// Identifies the Raft log. Another cluster, or a forced recovery, reuses the same indexes.
+fn log_identity(store: &Store) -> String {
+    let state = store.cluster().map(|cluster| &cluster.state);
+    state.map(|state| format!("{}.{}", state.id, state.epoch)).unwrap_or_default()
+}
+
+/// Returns the Raft index in a resume token, or `None` if the token is empty or from another log.
+fn resume_index(store: &Store, token: &str) -> Result<Option<u64>, Status> {
+    match token.rsplit_once('.').map(|(log, index)| (log, index.parse())) {
+        Some((log, Ok(index))) => Ok((log == log_identity(store)).then_some(index)),
+        _ if token.is_empty() => Ok(None),
+        _ => Err(Status::invalid_argument(
+            "invalid resume token: use the token of an earlier watch, or omit it",
+        )
+        .with_field("resume_token")),
+    }
 }

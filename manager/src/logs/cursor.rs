@@ -39,9 +39,9 @@ impl LogCursor {
 
     /// Records that a request for the remaining lines was sent at `now`.
     pub(crate) fn mark_requested(&mut self, request_id: String, now: Timestamp) {
-        if self.rest.tail == 0 {
+        if self.rest.tail == Some(0) {
             // With tail=0, a resumed request must return every line written from now on.
-            (self.rest.tail, self.rest.since) = (-1, Some(now));
+            (self.rest.tail, self.rest.since) = (None, Some(now));
         }
         self.request_id = Some(request_id);
         self.to_skip = self.seen;
@@ -70,7 +70,7 @@ impl LogCursor {
             self.to_skip -= 1;
             return LinePosition::Duplicate;
         }
-        self.rest.tail = -1;
+        self.rest.tail = None;
         self.seen += 1;
         position
     }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn resumes_after_last_delivered_line() {
-        let options = LogOptions { follow: true, tail: 10, ..LogOptions::default() };
+        let options = LogOptions { follow: true, tail: Some(10), ..LogOptions::default() };
         let mut progress = LogCursor::new(options);
         assert_eq!(progress.next_request(), Some(options));
         progress.mark_requested("1".to_owned(), Timestamp::default());
@@ -98,7 +98,10 @@ mod tests {
             LinePosition::Duplicate,
             "the next request repeats this line"
         );
-        assert_eq!(progress.next_request(), Some(LogOptions { tail: -1, since: at(2), ..options }));
+        assert_eq!(
+            progress.next_request(),
+            Some(LogOptions { tail: None, since: at(2), ..options })
+        );
         progress.mark_requested("2".to_owned(), Timestamp::default());
         progress.mark_lost("1");
         use LinePosition::{AfterGap, Duplicate, Next};
@@ -112,10 +115,13 @@ mod tests {
 
     #[test]
     fn tail_zero_includes_lines_written_during_disconnect() {
-        let options = LogOptions { follow: true, tail: 0, ..LogOptions::default() };
+        let options = LogOptions { follow: true, tail: Some(0), ..LogOptions::default() };
         let mut progress = LogCursor::new(options);
         progress.mark_requested("1".to_owned(), Timestamp { seconds: 5, nanos: 0 });
         progress.mark_lost("1");
-        assert_eq!(progress.next_request(), Some(LogOptions { tail: -1, since: at(5), ..options }));
+        assert_eq!(
+            progress.next_request(),
+            Some(LogOptions { tail: None, since: at(5), ..options })
+        );
     }
 }

@@ -3,7 +3,11 @@
 //! Commits are broadcast under the same lock that guards the store, so there is no gap or overlap
 //! between a subscriber's initial store and its first commit.
 
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
 use shoal_core::store::Store;
+use shoal_core::watch::{Journal, Subject};
 use tokio::sync::{broadcast, watch};
 
 use super::{Commit, Leadership, Members, Status};
@@ -27,6 +31,7 @@ pub(super) struct Publisher {
     /// waiters.
     leadership: watch::Sender<Leadership>,
     commits: broadcast::Sender<Commit>,
+    journal: Arc<Mutex<Journal>>,
 }
 
 /// A cloneable read handle to the state published by the Raft thread.
@@ -36,21 +41,34 @@ pub struct PublishedState {
     leadership: watch::Receiver<Leadership>,
     /// Weak, so that the channel closes with its publisher.
     commits: broadcast::WeakSender<Commit>,
+    journal: Arc<Mutex<Journal>>,
 }
 
 pub(super) fn channel(store: Store, status: Status) -> (Publisher, PublishedState) {
     let leadership = Leadership::Follower { leader: None };
+    let journal = Arc::new(Mutex::new(Journal::new(&store)));
     let (state, receiver) =
         watch::channel(State { store, leadership, status, members: Members::default() });
     let (leadership_tx, leadership_rx) = watch::channel(leadership);
     let (commits, _) = broadcast::channel(COMMIT_BACKLOG);
-    let published =
-        PublishedState { state: receiver, leadership: leadership_rx, commits: commits.downgrade() };
-    (Publisher { state, leadership: leadership_tx, commits }, published)
+    let published = PublishedState {
+        state: receiver,
+        leadership: leadership_rx,
+        commits: commits.downgrade(),
+        journal: Arc::clone(&journal),
+    };
+    (Publisher { state, leadership: leadership_tx, commits, journal }, published)
 }
 
 impl Publisher {
     pub(super) fn commit(&self, commit: &Commit) {
+        // The journal must cover every store that a reader can obtain.
+        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        match commit.from_snapshot {
+            true => *journal = Journal::new(&commit.store),
+            false => journal.record(&commit.store, &commit.events),
+        }
+        drop(journal);
         self.state.send_modify(|state| {
             state.store = commit.store.clone();
             // Sending fails only if there are no subscribers.
@@ -120,6 +138,12 @@ impl PublishedState {
     #[must_use]
     pub fn leadership(&self) -> Leadership {
         self.state.borrow().leadership
+    }
+
+    pub(super) fn changed_since(&self, index: u64, store: &Store) -> Option<BTreeSet<Subject>> {
+        let entries =
+            self.journal.lock().unwrap_or_else(PoisonError::into_inner).entries(index, store)?;
+        Some(Journal::expand(entries, store))
     }
 
     pub(super) async fn leadership_until(&self, done: impl Fn(Leadership) -> bool) -> bool {

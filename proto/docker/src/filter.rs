@@ -5,11 +5,10 @@ mod error;
 pub mod image;
 pub mod task;
 
-use std::collections::BTreeMap;
-
 use regex::bytes::{Regex, RegexBuilder};
 
 pub use error::FilterError;
+pub use shoal_proto::spec::label::has_label;
 
 /// A parsed `KEY=VALUE` filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,16 +128,10 @@ pub fn wildcard(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// Returns whether `labels` matches a `NAME` or `NAME=VALUE` selector.
-pub fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {
-    match selector.split_once('=') {
-        Some((name, value)) => labels.get(name).is_some_and(|own| own == value),
-        None => labels.contains_key(selector),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     const KNOWN: [&str; 2] = ["name", "state"];

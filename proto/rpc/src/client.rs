@@ -1,19 +1,23 @@
 //! Clients of the user API, and the transports that connect them to an agent.
 
 mod connect;
+mod paging;
 mod ssh;
 mod transport;
 
 use shoal_proto::v1::builds_client::BuildsClient;
+use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::lock_client::LockClient;
+use shoal_proto::v1::secrets_client::SecretsClient;
 use shoal_proto::v1::stacks_client::StacksClient;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use tonic::{Request, Status};
 
 pub use self::connect::{ConnectError, connect};
+pub use self::paging::PagedRequest;
 pub use self::ssh::{InvalidSshUrl, SshTarget};
 pub use self::transport::Transport;
 
@@ -35,6 +39,10 @@ pub struct Client {
     pub lock: LockClient<Transport>,
     /// Stack plans, history and rollback.
     pub stacks: StacksClient<Transport>,
+    /// The cluster's secrets.
+    pub secrets: SecretsClient<Transport>,
+    /// The cluster's configs.
+    pub configs: ConfigsClient<Transport>,
     /// The image API.
     pub images: ImagesClient<Transport>,
     /// The node's containers.
@@ -59,6 +67,8 @@ impl Client {
             control: client!(ControlClient),
             lock: client!(LockClient),
             stacks: client!(StacksClient),
+            secrets: client!(SecretsClient),
+            configs: client!(ConfigsClient),
             images: client!(ImagesClient),
             containers: client!(ContainersClient),
             volumes: client!(VolumesClient),

@@ -87,6 +87,15 @@ impl Method {
     }
 }
 
+/// Returns the full names of the services that users can call. The others are internal.
+pub fn user_services() -> impl Iterator<Item = &'static str> {
+    let is_for_users = |method: &Method| {
+        matches!(method.permission, Permission::Operator | Permission::LocalOperator)
+    };
+    let services = table::SERVICES.iter();
+    services.filter(move |(_, methods)| methods.iter().any(is_for_users)).map(|(name, _)| *name)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -11342,7 +11342,7 @@ impl ::prost::Name for ListStacksResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveStackRequest {
-    /// Stack name or ID.
+    /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
 }
@@ -11379,7 +11379,7 @@ impl ::prost::Name for RemoveStackResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListServicesRequest {
-    /// Stack name or ID. Empty to list all services.
+    /// Stack name. Empty to list all services.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     /// Maximum number of services to return. By default, as many as fit in 3 MiB.
@@ -11518,6 +11518,7 @@ pub struct UpdateServiceRequest {
     /// since. 0 skips the check.
     #[prost(uint64, tag = "2")]
     pub version: u64,
+    /// The complete new spec. Without a mode, the service keeps its mode and number of replicas.
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<ServiceSpec>,
     /// New registry credentials. Unchanged if unset. Changing them does not replace tasks.
@@ -11607,10 +11608,11 @@ impl ::prost::Name for CreatePayloadRequest {
         "/shoal.v1.CreatePayloadRequest".into()
     }
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreatePayloadResponse {
-    #[prost(message, optional, tag = "1")]
-    pub payload: ::core::option::Option<Payload>,
+    /// ID of the latest version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CreatePayloadResponse {
     const NAME: &'static str = "CreatePayloadResponse";
@@ -11649,10 +11651,11 @@ impl ::prost::Name for UpdatePayloadRequest {
         "/shoal.v1.UpdatePayloadRequest".into()
     }
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdatePayloadResponse {
-    #[prost(message, optional, tag = "1")]
-    pub payload: ::core::option::Option<Payload>,
+    /// ID of the latest version.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for UpdatePayloadResponse {
     const NAME: &'static str = "UpdatePayloadResponse";
@@ -11837,7 +11840,7 @@ impl ::prost::Name for RemoveServiceResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
-    /// Filter by stack name or ID. Empty filters are ignored.
+    /// Filter by stack name. Empty filters are ignored.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -12126,7 +12129,7 @@ impl ::prost::Name for PruneNetworksResponse {
 /// With several of them, an object must match all.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Name or ID of a stack to watch, with its services, tasks, networks, secrets and configs.
+    /// Name of a stack to watch, with its services, tasks, networks, secrets and configs.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     /// Name or ID of a service to watch, with its tasks.
@@ -12159,7 +12162,7 @@ impl ::prost::Name for WatchRequest {
 /// A batch of changes. A response without events is a heartbeat, which is sent every 5 seconds.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
-    /// Discard all objects before applying `events`: a complete snapshot starts here.
+    /// Discard all objects and the last resume token before applying `events`: a snapshot starts here.
     #[prost(bool, tag = "1")]
     pub reset: bool,
     /// The latest state of each changed object. Intermediate states may be skipped.
@@ -12199,7 +12202,7 @@ pub struct WatchEvent {
     #[prost(bool, tag = "3")]
     pub removed: bool,
     /// The object, unless it was removed.
-    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11, 150")]
+    #[prost(oneof = "watch_event::Object", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub object: ::core::option::Option<watch_event::Object>,
 }
 /// Nested message and enum types in `WatchEvent`.
@@ -12223,7 +12226,7 @@ pub mod watch_event {
         Volume(super::ClusterVolume),
         #[prost(message, tag = "11")]
         Task(super::Task),
-        #[prost(message, tag = "150")]
+        #[prost(message, tag = "12")]
         Alert(super::Alert),
     }
 }
@@ -12382,7 +12385,7 @@ impl ::prost::Name for LogOptions {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogsRequest {
-    /// Stack name or ID. Set exactly one of `stack`, `service` and `task`.
+    /// Stack name. Set exactly one of `stack`, `service` and `task`.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -12474,7 +12477,7 @@ pub enum WatchKind {
     Service = 6,
     Volume = 7,
     Task = 8,
-    Alert = 150,
+    Alert = 9,
 }
 impl WatchKind {
     /// String value of the enum field names used in the ProtoBuf definition.

@@ -158,7 +158,7 @@ mod tests {
         ];
         for (error, reason, kind) in cases {
             let info = Status::from(error).error_info().unwrap();
-            assert_eq!((info.reason(), &*info.kind, &*info.name), (reason, kind, "web"));
+            assert_eq!((info.reason, &*info.kind, &*info.name), (reason, kind, "web"));
         }
     }
 }

@@ -20,10 +20,10 @@ pub(crate) fn configuration(
         _ => Map::new(),
     };
     let mut set = |name: &str, value: Value| drop(run.insert(name.to_owned(), value));
-    if spec.set_command {
+    if spec.overrides_command() {
         set("Entrypoint", json!(spec.command));
     }
-    if spec.set_args || spec.set_command {
+    if spec.overrides_args() || spec.overrides_command() {
         set("Cmd", json!(spec.args));
     }
     for (name, text) in

@@ -335,11 +335,11 @@ pub(crate) fn command(
     entrypoint: Option<&[String]>,
     cmd: Option<&[String]>,
 ) -> Vec<String> {
-    let mut args = match spec.set_command {
+    let mut args = match spec.overrides_command() {
         true => spec.command.clone(),
         false => entrypoint.unwrap_or_default().to_vec(),
     };
-    match (spec.set_args, spec.set_command) {
+    match (spec.overrides_args(), spec.overrides_command()) {
         (true, _) => args.extend(spec.args.iter().cloned()),
         (false, true) => {}
         (false, false) => args.extend(cmd.unwrap_or_default().iter().cloned()),

@@ -22,8 +22,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Lists the nodes. Errors are ignored, because the deploy request that follows reports them.
 async fn nodes(client: &Client) -> Vec<Node> {
-    let listed = client.control.clone().list_nodes(ListNodesRequest::default()).await;
-    listed.map(|listed| listed.into_inner().nodes).unwrap_or_default()
+    let listed = client.list(ListNodesRequest::default()).await;
+    listed.unwrap_or_default()
 }
 
 /// Returns the name of a node that has built `image`, and the image's digest there. The digest must

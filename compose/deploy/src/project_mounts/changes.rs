@@ -45,13 +45,13 @@ pub(super) async fn list(
     }
     let request = ListTasksRequest { stack: stack.to_owned(), ..ListTasksRequest::default() };
     let mut by_node: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for task in client.control.list_tasks(request).await?.into_inner().tasks {
+    for task in client.list(request).await? {
         if deployed.get(&task.service_name).and_then(container_of).is_some_and(can_change) {
             by_node.entry(task.node_id).or_default().insert(task.service_name);
         }
     }
     let mut queries = JoinSet::new();
-    for node in client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes {
+    for node in client.list(ListNodesRequest::default()).await? {
         let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
         let Some(services) = by_node.remove(&node.id).filter(|_| is_ready) else { continue };
         let request = ListMountChangesRequest { services: services.iter().cloned().collect() };

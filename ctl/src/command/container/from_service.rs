@@ -41,8 +41,7 @@ impl ServiceTemplate {
         let request = GetServiceRequest { service: service.to_owned() };
         let service = client.control.get_service(request).await?.into_inner().service;
         let service = service.unwrap_or_default();
-        let networks = client.control.list_networks(ListNetworksRequest {}).await?.into_inner();
-        let networks = networks.networks.into_iter();
+        let networks = client.list(ListNetworksRequest::default()).await?.into_iter();
         let specs: BTreeMap<String, NetworkSpec> =
             networks.map(|one| (one.id, one.spec.unwrap_or_default())).collect();
         let spec = service.spec.clone().unwrap_or_default();

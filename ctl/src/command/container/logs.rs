@@ -60,7 +60,7 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
     let mut request = ContainerLogsRequest {
         container: args.container.clone(),
         follow: args.follow,
-        tail: args.tail,
+        tail: u64::try_from(args.tail).ok(),
         since: args.since,
         until: args.until,
     };
@@ -97,7 +97,7 @@ pub(super) async fn run(client: &mut Client, mut args: Logs) -> anyhow::Result<E
             // The agent stopped but the container is still running, so reconnect.
             Ok(None) | Err(_) => {
                 if let Some(since) = resume.reconnect() {
-                    (request.since, request.tail) = (Some(since), -1);
+                    (request.since, request.tail) = (Some(since), None);
                 }
                 let call = async || client.containers.container_logs(request.clone()).await;
                 entries = tokio::select! {

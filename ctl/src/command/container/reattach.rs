@@ -162,7 +162,7 @@ impl<'a> OutputTracker<'a> {
         let request = ContainerLogsRequest {
             container: self.container.to_owned(),
             follow: until.is_none(),
-            tail: -1,
+            tail: None,
             since: Some(self.since),
             until,
         };

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use prost::{Message, Name};
 use shoal_docker::{Value, inspect_json};
 use shoal_proto::v1::{
-    GetNetworkRequest, GetNodeRequest, GetPayloadRequest, GetServiceRequest,
+    GetConfigRequest, GetNetworkRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest,
     InspectContainerRequest, InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary,
     Task, VolumeRequest,
 };
@@ -129,9 +129,9 @@ pub(super) async fn by_kind(
             found(inspect_json::service(&service), &service)
         }
         Kind::Task => {
-            let tasks = client.control.list_tasks(ListTasksRequest::default()).await?;
+            let tasks = client.list(ListTasksRequest::default()).await?;
             let is_match = |task: &Task| task.id.starts_with(&name);
-            let task = tasks.into_inner().tasks.into_iter().find(is_match).ok_or_else(not_found)?;
+            let task = tasks.into_iter().find(is_match).ok_or_else(not_found)?;
             found(inspect_json::task(&task), &task)
         }
         Kind::Node => {
@@ -164,7 +164,10 @@ pub(crate) async fn summary(
     kind: PayloadKind,
     payload: String,
 ) -> Result<PayloadSummary, Status> {
-    let request = GetPayloadRequest { kind: kind.into(), payload };
-    let response = client.control.get_payload(request).await?.into_inner();
-    Ok(PayloadSummary { payload: response.payload, ..response.summary.unwrap_or_default() })
+    let summary = if kind == PayloadKind::Config {
+        client.configs.get_config(GetConfigRequest { config: payload }).await?.into_inner().config
+    } else {
+        client.secrets.get_secret(GetSecretRequest { secret: payload }).await?.into_inner().secret
+    };
+    Ok(summary.unwrap_or_default())
 }

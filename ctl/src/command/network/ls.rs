@@ -72,8 +72,7 @@ async fn keep_dangling(
 }
 
 pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
-    let response = client.control.list_networks(ListNetworksRequest {}).await?;
-    let mut networks = response.into_inner().networks;
+    let mut networks = client.list(ListNetworksRequest::default()).await?;
     networks.retain(|network| matches(&args.filter, network));
     if let Some(filter) = args.filter.iter().find(|filter| filter.key == "dangling") {
         keep_dangling(client, &mut networks, parse_bool(&filter.value) == Some(true)).await?;

@@ -107,8 +107,8 @@ const TABLE: Table<'_> = Table {
 };
 
 async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
-    let request = ListPayloadsRequest { kind: KIND.into() };
-    let mut users = client.control.list_payloads(request).await?.into_inner().payloads;
+    let request = ListPayloadsRequest { kind: KIND.into(), ..Default::default() };
+    let mut users = client.list(request).await?;
     users.sort_by_cached_key(|user| {
         user.payload.clone().and_then(|user| user.spec).unwrap_or_default().name
     });

@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_docker::filter::{Filter, FilterError, has_label, passes_filters};
 use shoal_docker::object;
-use shoal_proto::v1::{ListPayloadsRequest, PayloadKind, PayloadSpec, PayloadSummary};
+use shoal_proto::v1::{
+    ListConfigsRequest, ListSecretsRequest, PayloadKind, PayloadSpec, PayloadSummary,
+};
 use shoal_proto::{ByteSize, Timestamp};
 
 use crate::client::Client;
@@ -65,8 +67,10 @@ pub(crate) async fn ls(
     kind: PayloadKind,
     args: Ls,
 ) -> anyhow::Result<ExitCode> {
-    let request = ListPayloadsRequest { kind: kind.into() };
-    let mut payloads = client.control.list_payloads(request).await?.into_inner().payloads;
+    let mut payloads = match kind {
+        PayloadKind::Config => client.list(ListConfigsRequest::default()).await?,
+        _ => client.list(ListSecretsRequest::default()).await?,
+    };
     payloads.retain(|summary| matches(&args.filter, summary));
     payloads.sort_by_cached_key(|summary| natural_key(&spec(summary).name));
     let rows: Vec<Row> = payloads.iter().map(row).collect();

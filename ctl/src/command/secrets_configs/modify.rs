@@ -5,9 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use shoal_proto::v1::{
-    CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest, UpdatePayloadRequest,
-};
+use shoal_proto::v1::{self, PayloadKind};
 
 use crate::client::Client;
 use crate::command::container::options::pairs;
@@ -67,17 +65,16 @@ pub(crate) async fn create(
     args: Create,
 ) -> anyhow::Result<ExitCode> {
     let data = read(kind, &args.file)?;
-    let spec = PayloadSpec {
-        kind: kind.into(),
-        name: args.name.clone(),
-        labels: pairs(&args.label),
-        is_template: args.template_driver.is_some(),
+    let (name, labels, is_template) =
+        (args.name, pairs(&args.label), args.template_driver.is_some());
+    let id = if kind == PayloadKind::Config {
+        let request = v1::CreateConfigRequest { name, data, labels, is_template };
+        client.configs.create_config(request).await?.into_inner().id
+    } else {
+        let request = v1::CreateSecretRequest { name, data, labels, is_template };
+        client.secrets.create_secret(request).await?.into_inner().id
     };
-    let request = CreatePayloadRequest { spec: Some(spec), data };
-    let Some(created) = client.control.create_payload(request).await?.into_inner().payload else {
-        bail!("{kind} {} was removed while it was being created", args.name);
-    };
-    output::line(created.id)?;
+    output::line(id)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -93,15 +90,16 @@ pub(crate) async fn update(
             args.name
         );
     }
-    let request = UpdatePayloadRequest {
-        kind: kind.into(),
-        payload: args.name,
-        data: args.file.map(|file| read(kind, &file)).transpose()?,
-        add_labels: pairs(&args.label_add),
-        remove_labels: args.label_rm,
+    let data = args.file.map(|file| read(kind, &file)).transpose()?;
+    let (name, add_labels, remove_labels) = (args.name, pairs(&args.label_add), args.label_rm);
+    let services = if kind == PayloadKind::Config {
+        let request = v1::UpdateConfigRequest { config: name, data, add_labels, remove_labels };
+        client.configs.update_config(request).await?.into_inner().services
+    } else {
+        let request = v1::UpdateSecretRequest { secret: name, data, add_labels, remove_labels };
+        client.secrets.update_secret(request).await?.into_inner().services
     };
-    let response = client.control.update_payload(request).await?.into_inner();
-    for service in response.services {
+    for service in services {
         output::line(format!("Updating service {service}"))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -113,10 +111,16 @@ pub(crate) async fn remove(
     args: Remove,
 ) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
-    for payload in args.names {
-        let request = RemovePayloadRequest { kind: kind.into(), payload };
-        let removed = client.control.remove_payload(request).await;
-        outcome.add(removed, |removed| removed.into_inner().name)?;
+    for name in args.names {
+        if kind == PayloadKind::Config {
+            let removed =
+                client.configs.remove_config(v1::RemoveConfigRequest { config: name }).await;
+            outcome.add(removed, |removed| removed.into_inner().name)?;
+        } else {
+            let removed =
+                client.secrets.remove_secret(v1::RemoveSecretRequest { secret: name }).await;
+            outcome.add(removed, |removed| removed.into_inner().name)?;
+        }
     }
     Ok(outcome.code)
 }

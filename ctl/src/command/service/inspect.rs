@@ -40,8 +40,7 @@ pub(super) async fn run(client: &mut Client, args: Inspect) -> anyhow::Result<Ex
         found
             .extend(response.service.map(|service| (service, response.counts.unwrap_or_default())));
     }
-    let response = client.control.list_networks(ListNetworksRequest {}).await?;
-    let networks = response.into_inner().networks.into_iter();
+    let networks = client.list(ListNetworksRequest::default()).await?.into_iter();
     let networks =
         networks.map(|network| (network.id, network.spec.unwrap_or_default().name)).collect();
     for (index, (service, counts)) in found.iter().enumerate() {

@@ -50,7 +50,7 @@ pub(in crate::command) async fn ls(
     request: ListServicesRequest,
     args: &Ls,
 ) -> anyhow::Result<ExitCode> {
-    let mut services = client.control.list_services(request).await?.into_inner().services;
+    let mut services = client.list(request).await?;
     services.retain(|summary| matches(&args.filter, summary));
     let name = |summary: &ServiceSummary| {
         let spec = summary.service.as_ref().and_then(|service| service.spec.as_ref());

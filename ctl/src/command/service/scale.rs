@@ -36,7 +36,11 @@ pub(super) async fn run(client: &mut Client, args: Scale) -> anyhow::Result<Exit
     let mut scaled = Vec::new();
     let volume_replicas = args.volume_replicas.choice().into();
     for (service, replicas) in args.services {
-        let request = ScaleServiceRequest { service: service.clone(), replicas, volume_replicas };
+        let request = ScaleServiceRequest {
+            service: service.clone(),
+            replicas: Some(replicas),
+            volume_replicas,
+        };
         let response = client.control.scale_service(request).await?.into_inner();
         output::warnings(&response.warnings);
         let Some(changed) = response.service else {

@@ -156,7 +156,6 @@ pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Resul
 }
 
 async fn network_ids(client: &mut Client) -> anyhow::Result<Networks> {
-    let response = client.control.list_networks(ListNetworksRequest {}).await?;
-    let networks = response.into_inner().networks.into_iter();
+    let networks = client.list(ListNetworksRequest::default()).await?.into_iter();
     Ok(networks.map(|network| (network.spec.unwrap_or_default().name, network.id)).collect())
 }

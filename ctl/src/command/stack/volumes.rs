@@ -48,7 +48,7 @@ struct NodeVolumes {
 impl StackVolumes {
     /// Collects the volumes of `stack`. Call it before removing the stack.
     pub(super) async fn load(client: &mut Client, stack: &str) -> Result<Self, Status> {
-        let stacks = client.control.list_stacks(ListStacksRequest {}).await?.into_inner().stacks;
+        let stacks = client.list(ListStacksRequest::default()).await?;
         let stacks = stacks.into_iter().filter_map(|summary| summary.stack);
         let (own, others): (Vec<_>, Vec<_>) =
             stacks.filter_map(|one| one.spec).partition(|spec| spec.name == stack);
@@ -92,8 +92,7 @@ impl StackVolumes {
         client: &mut Client,
     ) -> anyhow::Result<(Vec<NodeVolumes>, Vec<ClusterVolume>)> {
         let own = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes =
-            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+        let nodes = client.list(ListNodesRequest::default()).await?;
         let mut lost = records::list(client).await?;
         lost.retain(|record| {
             self.matches_name(&record.name)

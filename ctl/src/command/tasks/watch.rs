@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use shoal_proto::v1::watch_event::Event;
-use shoal_proto::v1::{ListTasksRequest, WatchEvent, WatchRequest};
+use shoal_proto::v1::{ListTasksRequest, WatchRequest, WatchResponse};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::{StreamExt, StreamMap};
 use tonic::{Status, Streaming};
@@ -57,7 +56,7 @@ async fn show(
 
 /// The merged watch streams of all requests.
 struct Changes {
-    streams: StreamMap<usize, Streaming<WatchEvent>>,
+    streams: StreamMap<usize, Streaming<WatchResponse>>,
     expected_streams: usize,
 }
 
@@ -66,13 +65,14 @@ impl Changes {
     async fn open(client: &mut Client, requests: &[ListTasksRequest]) -> anyhow::Result<Self> {
         let mut streams = StreamMap::new();
         for (index, request) in requests.iter().enumerate() {
-            let ListTasksRequest { stack, service, node } = request.clone();
-            let request = WatchRequest { stack, service, node };
+            let ListTasksRequest { stack, service, node, .. } = request.clone();
+            let request =
+                WatchRequest { stack, service, node, omit_task_specs: true, ..Default::default() };
             let open = with_retry(async || client.control.watch(request.clone()).await);
             let mut stream = open.await?.into_inner();
             while let Some(event) = stream.next().await {
                 match event {
-                    Ok(WatchEvent { event: Some(Event::Synced(_)) }) => break,
+                    Ok(WatchResponse { synced: true, .. }) => break,
                     Ok(_) => {}
                     Err(status) if should_reconnect(&status) => break,
                     Err(status) => return Err(status.into()),
@@ -86,10 +86,17 @@ impl Changes {
     /// Waits for the next change. Returns `false` if a stream has closed, so that changes may be
     /// missed.
     async fn next(&mut self) -> Result<bool, Status> {
-        match self.streams.next().await {
-            Some((_, Ok(_))) => Ok(self.streams.len() == self.expected_streams),
-            Some((_, Err(status))) if !should_reconnect(&status) => Err(status),
-            Some((_, Err(_))) | None => Ok(false),
+        loop {
+            let response = match self.streams.next().await {
+                Some((_, Ok(response))) => response,
+                Some((_, Err(status))) if !should_reconnect(&status) => return Err(status),
+                Some((_, Err(_))) | None => return Ok(false),
+            };
+            let is_connected = self.streams.len() == self.expected_streams;
+            let is_heartbeat = response.events.is_empty() && !response.reset;
+            if !(is_heartbeat && is_connected) {
+                return Ok(is_connected);
+            }
         }
     }
 

@@ -191,8 +191,8 @@ async fn left_behind(
     else {
         return Ok(Vec::new());
     };
-    let listed = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
-    let left = listed.into_inner().volumes.into_iter().filter(|volume| {
+    let listed = client.list(ListClusterVolumesRequest::default()).await?;
+    let left = listed.into_iter().filter(|volume| {
         volume.node_id == operation.source_node_id
             && volume
                 .users

@@ -68,7 +68,7 @@ pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCo
 /// Queries all nodes concurrently. Returns their volumes by node ID.
 async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, NodeVolumes>> {
     let mut queries = JoinSet::new();
-    for node in client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes {
+    for node in client.list(ListNodesRequest::default()).await? {
         let client = client.clone();
         queries.spawn(async move {
             let listed = match node.status.unwrap_or_default().state() {

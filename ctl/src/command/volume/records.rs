@@ -8,8 +8,7 @@ use tonic::Status;
 use crate::client::Client;
 
 pub(crate) async fn list(client: &mut Client) -> Result<Vec<ClusterVolume>, Status> {
-    let response = client.control.list_cluster_volumes(ListClusterVolumesRequest {}).await?;
-    Ok(response.into_inner().volumes)
+    client.list(ListClusterVolumesRequest::default()).await
 }
 
 pub(crate) fn is_path(record: &ClusterVolume) -> bool {

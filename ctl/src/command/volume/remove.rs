@@ -50,7 +50,7 @@ pub(super) async fn warn_if_last_copy(client: &mut Client, volume: &Volume) -> b
 /// Returns whether the volume has a record whose copy is on no ready node. Fails on a worker.
 async fn is_current_copy_unavailable(client: &mut Client, name: &str) -> Result<bool, Status> {
     let all = records::list(client).await?;
-    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let nodes = client.list(ListNodesRequest::default()).await?;
     Ok(all.iter().filter(|record| record.name == name).any(|record| {
         let node = nodes.iter().find(|node| {
             node.id == record.node_id
@@ -101,7 +101,7 @@ async fn remove_record(
         let is_ignored = force && not_found.code() == Code::NotFound;
         return if is_ignored { Ok(()) } else { Err(not_found.into()) };
     };
-    let nodes = client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+    let nodes = client.list(ListNodesRequest::default()).await?;
     let node = nodes.into_iter().find(|node| node.id == record.node_id);
     let copies = node.and_then(|node| node.description).unwrap_or_default().volumes;
     if !records::is_path(record) && copies.get(&record.name).is_some_and(|copy| !copy.removed) {

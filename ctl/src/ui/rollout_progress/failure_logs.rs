@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::ui::output;
 
 /// Number of log lines shown per service.
-const TAIL_LINES: i64 = 10;
+const TAIL_LINES: u64 = 10;
 /// Timeout for fetching a service's logs, since its node may be unreachable.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -38,13 +38,13 @@ async fn print_for_service(
     is_missing: bool,
 ) -> Option<()> {
     let request = ListTasksRequest { service: service.name.clone(), ..ListTasksRequest::default() };
-    let tasks = client.control.list_tasks(request).await.ok()?.into_inner().tasks;
+    let tasks = client.list(request).await.ok()?;
     // A rolled-back service has all its replicas, but none with the requested spec.
     if !is_missing && tasks.iter().any(|task| is_up_to_date(task, service)) {
         return None;
     }
     let failed = tasks.into_iter().find(|task| has_failed(task, service))?;
-    let options = LogOptions { tail: TAIL_LINES, ..LogOptions::default() };
+    let options = LogOptions { tail: Some(TAIL_LINES), ..LogOptions::default() };
     let request = LogsRequest { task: failed.id, options: Some(options), ..LogsRequest::default() };
     let mut entries = client.control.logs(request).await.ok()?.into_inner();
     while let Some(entry) = entries.next().await {

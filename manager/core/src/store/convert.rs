@@ -237,14 +237,21 @@ impl TryFrom<v1::NetworkAttachment> for Attachment {
 
 impl From<&Task> for v1::Task {
     fn from(task: &Task) -> Self {
-        Self {
+        Self { spec: Some((*task.spec).clone()), ..Task::wire_without_spec(task) }
+    }
+}
+
+impl Task {
+    /// Converts a task to its wire format without copying the spec.
+    pub(crate) fn wire_without_spec(task: &Self) -> v1::Task {
+        v1::Task {
             id: task.id.to_string(),
             meta: Some((&task.meta).into()),
             service_id: task.service.to_string(),
             service_name: task.service_name.to_string(),
             slot: task.slot.0,
             node_id: text_of(&task.node),
-            spec: Some((*task.spec).clone()),
+            spec: None,
             spec_version: task.spec_version,
             desired_state: task.desired.into(),
             status: Some(task.status.clone()),

@@ -82,7 +82,10 @@ impl History {
         {
             let is_old = |entry: &Arc<HistoryEntry>| {
                 let time = entry.time.as_ref().map(system_time);
-                time.is_none_or(|time| now.duration_since(time).unwrap_or_default() > RETENTION)
+                // The newest entry stays, because the numbering continues from it after a restore.
+                entry.number != self.last
+                    && time
+                        .is_none_or(|time| now.duration_since(time).unwrap_or_default() > RETENTION)
             };
             while queue.len() > MAX_ENTRIES
                 || (queue.len() > min_len && queue.front().is_some_and(is_old))

@@ -6,7 +6,7 @@ use shoal_proto::v1::{ServiceSpec, TaskSpec};
 use super::kind::{Key, Object};
 
 /// Returns the keys of all objects that `object` references.
-pub(super) fn for_object(object: &Object) -> Vec<Key> {
+pub(crate) fn for_object(object: &Object) -> Vec<Key> {
     match object {
         Object::Certificate(_)
         | Object::Cluster(_)

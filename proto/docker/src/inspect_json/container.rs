@@ -99,8 +99,9 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
     };
     let keys = |name: &str| image[name].as_object().into_iter().flat_map(|map| map.keys().cloned());
     let nothing = || Value::Struct(Vec::new());
-    let entrypoint = if spec.set_command { spec.command.clone() } else { list("Entrypoint") };
-    let cmd = match (spec.set_args, spec.set_command) {
+    let entrypoint =
+        if spec.overrides_command() { spec.command.clone() } else { list("Entrypoint") };
+    let cmd = match (spec.overrides_args(), spec.overrides_command()) {
         (true, _) => spec.args.clone(),
         (false, true) => Vec::new(),
         (false, false) => list("Cmd"),

@@ -12,6 +12,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Audit", AUDIT),
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
+    ("shoal.v1.Configs", CONFIGS),
     ("shoal.v1.Containers", CONTAINERS),
     ("shoal.v1.Control", CONTROL),
     ("shoal.v1.Dispatcher", DISPATCHER),
@@ -21,11 +22,13 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Projects", PROJECTS),
     ("shoal.v1.Raft", RAFT),
     ("shoal.v1.Stacks", STACKS),
+    ("shoal.v1.Secrets", SECRETS),
     ("shoal.v1.Tokens", TOKENS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
     ("grpc.health.v1.Health", HEALTH),
     ("grpc.reflection.v1.ServerReflection", SERVER_REFLECTION),
+    ("grpc.reflection.v1alpha.ServerReflection", SERVER_REFLECTION),
 ];
 
 const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)];
@@ -36,6 +39,14 @@ const BUILDS: &[Method] = &[
     rpc("Build", Operator, Node).raw_bytes(),
     rpc("ListBuildCache", Operator, Node),
     rpc("PruneBuildCache", Operator, Node),
+];
+
+const CONFIGS: &[Method] = &[
+    rpc("CreateConfig", Operator, Leader),
+    rpc("UpdateConfig", Operator, Leader),
+    rpc("ListConfigs", Operator, Manager),
+    rpc("GetConfig", Operator, Manager),
+    rpc("RemoveConfig", Operator, Leader),
 ];
 
 const CONTAINERS: &[Method] = &[
@@ -102,7 +113,6 @@ const CONTROL: &[Method] = &[
     rpc("CreatePayload", Operator, Leader),
     rpc("UpdatePayload", Operator, Leader),
     rpc("ListPayloads", Operator, Manager),
-    rpc("GetPayload", Operator, Manager),
     rpc("RemovePayload", Operator, Leader),
     rpc("PruneRegistry", Operator, Leader),
     rpc("ListTasks", Operator, Manager),
@@ -185,6 +195,14 @@ const TOKENS: &[Method] = &[
     rpc("UpdateToken", Operator, Leader),
     rpc("RevokeToken", Operator, Leader),
     rpc("WhoAmI", Operator, Manager).viewer(),
+];
+
+const SECRETS: &[Method] = &[
+    rpc("CreateSecret", Operator, Leader),
+    rpc("UpdateSecret", Operator, Leader),
+    rpc("ListSecrets", Operator, Manager),
+    rpc("GetSecret", Operator, Manager),
+    rpc("RemoveSecret", Operator, Leader),
 ];
 
 const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).raw_bytes()];

@@ -133,8 +133,8 @@ fn command(record: &ContainerRecord) -> Vec<String> {
         let values = image["config"][name].as_array().cloned().unwrap_or_default();
         values.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect()
     };
-    let mut args = if spec.set_command { spec.command } else { list("Entrypoint") };
-    match (spec.set_args, spec.set_command) {
+    let mut args = if spec.overrides_command() { spec.command.clone() } else { list("Entrypoint") };
+    match (spec.overrides_args(), spec.overrides_command()) {
         (true, _) => args.extend(spec.args),
         (false, true) => {}
         (false, false) => args.extend(list("Cmd")),

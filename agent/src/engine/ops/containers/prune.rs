@@ -1,13 +1,14 @@
 //! Removes stopped standalone containers.
 
 use shoal_proto::api::time::system_time;
+use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{
     ContainerSummary, PruneContainersRequest, PruneContainersResponse, RemoveContainerRequest,
 };
 
 use super::{ContainerOps, inspect, is_stopped};
 use crate::engine::Caller;
-use crate::engine::ops::{OpError, label_filters};
+use crate::engine::ops::OpError;
 use crate::engine::standalone::StandaloneError;
 
 impl ContainerOps {
@@ -48,7 +49,7 @@ fn is_selected(request: &PruneContainersRequest, container: &ContainerSummary) -
     container.task_id.is_empty()
         && is_stopped(container)
         && request.until.is_none_or(|until| created < Some(system_time(&until)))
-        && label_filters::matches(&container.labels, &request.labels, &request.without_labels)
+        && matches_labels(&container.labels, &request.labels, &request.without_labels)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(super) async fn logs(
     }
     let node = standalone.node().clone();
     let query = LogQuery {
-        tail: usize::try_from(request.tail).ok(),
+        tail: request.tail.and_then(|lines| usize::try_from(lines).ok()),
         since: request.since.as_ref().map(system_time),
         until: request.until.as_ref().map(system_time),
         until_now: !request.follow,

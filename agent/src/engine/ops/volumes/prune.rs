@@ -1,6 +1,7 @@
 //! Removes unused volumes.
 
 use regex::bytes::RegexSetBuilder;
+use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{
     ListVolumesRequest, PruneVolumesRequest, PruneVolumesResponse, Volume, VolumeRequest,
 };
@@ -8,7 +9,7 @@ use shoal_proto::v1::{
 use super::VolumeOps;
 use crate::engine::Caller;
 use crate::engine::node::VolumeError;
-use crate::engine::ops::{OpError, label_filters};
+use crate::engine::ops::OpError;
 
 impl VolumeOps {
     /// Removes the unused volumes that match `request`. Stops early if the client disconnects.
@@ -56,7 +57,7 @@ fn selector(request: PruneVolumesRequest) -> Result<impl Fn(&Volume) -> bool, Op
             && request.stale.is_none_or(|stale| stale == volume.stale)
             && (request.names.is_empty() || request.names.contains(&volume.name))
             && (names.is_empty() || names.is_match(volume.name.as_bytes()))
-            && label_filters::matches(&volume.labels, &request.labels, &request.without_labels)
+            && matches_labels(&volume.labels, &request.labels, &request.without_labels)
     })
 }
 

@@ -36,8 +36,7 @@ impl TargetNode {
     ) -> anyhow::Result<Self> {
         let task = spec.task.clone().unwrap_or_default();
         let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
-        let nodes =
-            client.control.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
+        let nodes = client.list(ListNodesRequest::default()).await?;
         let mut tasks = Vec::new();
         for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
@@ -47,8 +46,8 @@ impl TargetNode {
                 // Enforce placement constraints: the node receives the service's secrets, and a
                 // compromised node can claim to have any volume.
                 let constraints = task.placement.clone().unwrap_or_default().constraints;
-                let fit = client.control.list_nodes(ListNodesRequest { constraints }).await?;
-                let fit = fit.into_inner().nodes;
+                let fit =
+                    client.list(ListNodesRequest { constraints, ..Default::default() }).await?;
                 // Another node may have a stale or unrelated volume of the same name.
                 let current = records::list(client).await?.into_iter().find(|record| {
                     let is_first = !record.per_node && record.slot <= 1;
@@ -104,10 +103,9 @@ impl TargetNode {
 /// Lists a service's tasks. Returns an empty list if the service was removed.
 async fn tasks_of(client: &mut Client, service: &str) -> Result<Vec<Task>, Status> {
     let request = ListTasksRequest { service: service.to_owned(), ..ListTasksRequest::default() };
-    match client.control.list_tasks(request).await {
-        Ok(found) => Ok(found.into_inner().tasks),
+    match client.list(request).await {
         Err(status) if status.code() == Code::NotFound => Ok(Vec::new()),
-        Err(status) => Err(status),
+        listed => listed,
     }
 }
 

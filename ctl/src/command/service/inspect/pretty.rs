@@ -244,7 +244,7 @@ fn restart(page: &mut DetailView, task: &TaskSpec) {
 
 fn container_fields(page: &mut DetailView, container: &ContainerSpec) {
     page.field("Image", &container.image);
-    if container.set_command {
+    if container.overrides_command() {
         page.field("Entrypoint", container.command.join(" "));
     }
     page.field("Args", container.args.join(" "));

@@ -1,0 +1,168 @@
+//! The API representations of store objects, shared by listings and watches.
+//!
+//! A field that is computed from other objects needs a rule in [`crate::watch::Journal`].
+
+use std::collections::BTreeSet;
+
+use shoal_proto::v1::{
+    self, ManagerState, NodeRole, NodeState, PayloadKind, PayloadSummary, ServiceCounts,
+    ServiceSummary, StackSummary,
+};
+use shoal_proto::{NodeId, ServiceId, StackId};
+
+use crate::lookup::{self, LookupError};
+use crate::orchestrator::counts;
+use crate::store::{Node, Object, Payload, Service, Stack, Store, Task};
+use crate::{scheduler, secrets_configs};
+
+/// Raft state that is not in the store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RaftGroup {
+    /// Raft ID of the leader, or 0 if there is none.
+    pub leader: u64,
+    /// Raft IDs of the voters.
+    pub voters: BTreeSet<u64>,
+}
+
+/// Converts a node to its API form, adding its manager status and capacity.
+#[must_use]
+pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
+    let mut view = v1::Node::from(node);
+    view.leader = node.raft_id.is_some_and(|id| id.get() == group.leader);
+    let is_voter = node.raft_id.is_some_and(|id| group.voters.contains(&id.get()));
+    let state = match node.spec.role() {
+        NodeRole::Worker => ManagerState::None,
+        NodeRole::Manager if view.leader => ManagerState::Leader,
+        NodeRole::Manager if !is_voter => ManagerState::Joining,
+        NodeRole::Manager if node.status.state() == NodeState::Ready => ManagerState::Reachable,
+        NodeRole::Manager => ManagerState::Unreachable,
+    };
+    view.set_manager(state);
+    let capacity = scheduler::node_capacity(store, node);
+    view.reserved = Some(capacity.reserved);
+    view.free = Some(capacity.free);
+    view.free_generic_resources = capacity.free_generic;
+    view
+}
+
+/// Converts a service, adding its revisions and IPv6 VIPs.
+#[must_use]
+pub fn service(store: &Store, service: &Service) -> v1::Service {
+    let revisions = store.revisions(service.id).map(|revision| (&**revision).into()).collect();
+    v1::Service { revisions, ..with_ipv6_vips(store, service.into()) }
+}
+
+/// Converts a task, adding its IPv6 addresses.
+#[must_use]
+pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
+    let networks = task.networks.iter().map(|held| {
+        let network = store.network(held.network);
+        let ipv6 = network.and_then(|network| {
+            let ipv6 = network.ipv6_for(held.address.addr())?;
+            Some(format!("{ipv6}/{}", network.subnet6?.prefix_len()))
+        });
+        v1::NetworkAttachment { address6: ipv6.unwrap_or_default(), ..held.into() }
+    });
+    let spec = (!omit_spec).then(|| (*task.spec).clone());
+    v1::Task { spec, networks: networks.collect(), ..Task::wire_without_spec(task) }
+}
+
+fn with_ipv6_vips(store: &Store, mut service: v1::Service) -> v1::Service {
+    for vip in &mut service.vips {
+        let network = vip.network_id.parse().ok().and_then(|id| store.network(id));
+        let address = vip.address.parse().ok();
+        let ipv6 = network.zip(address).and_then(|(network, address)| network.ipv6_for(address));
+        vip.address6 = ipv6.map(|ipv6| ipv6.to_string()).unwrap_or_default();
+    }
+    service
+}
+
+/// Converts a service, adding its task counts and IPv6 VIPs.
+#[must_use]
+pub fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
+    let shown = with_ipv6_vips(store, service.into());
+    ServiceSummary { service: Some(shown), counts: Some(counts(store, service)) }
+}
+
+/// Converts a stack, adding its service and task counts.
+#[must_use]
+pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
+    let mut tasks = ServiceCounts::default();
+    let mut services = 0;
+    for service in store.stack_services(stack.id) {
+        let counts = counts(store, service);
+        tasks.running += counts.running;
+        tasks.desired += counts.desired;
+        services += 1;
+    }
+    StackSummary { stack: Some(stack.into()), services, tasks: Some(tasks) }
+}
+
+/// Converts the latest version of a payload, adding its users and leaving out its data.
+#[must_use]
+pub fn payload_summary(store: &Store, newest: &Payload) -> PayloadSummary {
+    let (kind, name) = (newest.kind(), &newest.spec.name);
+    let shown = match kind {
+        // A tag's data is just a digest, which is short and not secret.
+        PayloadKind::Tag => newest.into(),
+        _ => (&Payload { data: [].into(), ..newest.clone() }).into(),
+    };
+    PayloadSummary {
+        payload: Some(shown),
+        size: newest.data.len() as u64,
+        services: secrets_configs::users(store, kind, name),
+        versions: store.payload_versions(kind, name).count() as u64,
+    }
+}
+
+/// Restricts a listing or watch to a stack, service and node.
+#[derive(Debug, Default)]
+pub struct Scope {
+    stack: Option<StackId>,
+    service: Option<ServiceId>,
+    node: Option<NodeId>,
+}
+
+impl Scope {
+    /// Resolves the given names. An empty name restricts nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a name does not identify exactly one object.
+    pub fn parse(
+        store: &Store,
+        stack: &str,
+        service: &str,
+        node: &str,
+    ) -> Result<Self, LookupError> {
+        Ok(Self {
+            stack: if stack.is_empty() { None } else { Some(lookup::stack(store, stack)?.id) },
+            service: if service.is_empty() {
+                None
+            } else {
+                Some(lookup::service(store, service)?.id)
+            },
+            node: if node.is_empty() { None } else { Some(lookup::node(store, node)?.id) },
+        })
+    }
+
+    /// Returns whether `object` satisfies all restrictions.
+    #[must_use]
+    pub fn contains(&self, store: &Store, object: &Object) -> bool {
+        let (stack, service, node) = match object {
+            Object::Node(node) => (None, None, Some(node.id)),
+            Object::Stack(stack) => (Some(stack.id), None, None),
+            Object::Network(network) => (network.stack, None, None),
+            Object::Payload(payload) => (payload.stack, None, None),
+            Object::Service(service) => (service.stack, Some(service.id), None),
+            Object::Task(task) => {
+                let stack = self.stack.and_then(|_| store.service(task.service)?.stack);
+                (stack, Some(task.service), task.node)
+            }
+            _ => (None, None, None),
+        };
+        (self.stack.is_none() || self.stack == stack)
+            && (self.service.is_none() || self.service == service)
+            && (self.node.is_none() || self.node == node)
+    }
+}

@@ -1,0 +1,58 @@
+//! Selects the objects of one watch.
+
+use std::collections::BTreeSet;
+
+use shoal_proto::v1::{WatchKind, WatchRequest};
+
+use super::Subject;
+use crate::lookup::LookupError;
+use crate::store::{Key, Store};
+use crate::view::Scope;
+
+/// The filters of a watch request.
+#[derive(Debug, Default)]
+pub struct Filter {
+    scope: Scope,
+    /// Empty for all kinds.
+    kinds: BTreeSet<WatchKind>,
+}
+
+impl Filter {
+    /// Resolves the names in `request`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a name does not identify exactly one object.
+    pub fn parse(store: &Store, request: &WatchRequest) -> Result<Self, LookupError> {
+        let scope = Scope::parse(store, &request.stack, &request.service, &request.node)?;
+        // A kind that only a newer version knows matches nothing.
+        let kinds = request.kinds.iter().map(|&kind| WatchKind::try_from(kind).unwrap_or_default());
+        Ok(Self { scope, kinds: kinds.collect() })
+    }
+
+    fn has_kind(&self, subject: Subject) -> bool {
+        self.kinds.is_empty() || self.kinds.contains(&subject.kind)
+    }
+
+    /// Returns whether the subject exists in `store` and is selected.
+    #[must_use]
+    pub fn matches(&self, store: &Store, subject: Subject) -> bool {
+        self.has_kind(subject)
+            && subject.object(store).is_some_and(|object| self.scope.contains(store, &object))
+    }
+
+    /// Returns whether the subject is selected in `store` or may have been in an earlier state.
+    #[must_use]
+    pub fn may_have_matched(&self, store: &Store, subject: Subject) -> bool {
+        let can_change_stack = matches!(subject.key, Key::Network(_) | Key::Payload(_));
+        self.matches(store, subject)
+            || self.has_kind(subject) && (can_change_stack || subject.object(store).is_none())
+    }
+
+    /// Returns all selected subjects, in order.
+    #[must_use]
+    pub fn snapshot(&self, store: &Store) -> Vec<Subject> {
+        let subjects = store.objects().filter_map(|object| Subject::of(&object));
+        subjects.filter(|&subject| self.matches(store, subject)).collect()
+    }
+}

@@ -1,0 +1,148 @@
+//! Records which watchable objects each recent commit affected.
+//!
+//! This file is the counterpart of [`crate::view`]: a field that is computed there from other
+//! objects needs a rule here.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use shoal_proto::v1::TaskState;
+
+use super::Subject;
+use crate::store::{Event, Key, Object, Payload, Store, references};
+
+/// Maximum number of entries, which take about 5 MB.
+pub(super) const MAX_ENTRIES: usize = 1 << 16;
+
+/// The subjects affected by recent commits. Every manager derives it from the Raft log, so a watch
+/// can resume on any of them.
+#[derive(Debug)]
+pub struct Journal {
+    /// The journal is complete for all commits after this index.
+    start: u64,
+    entries: VecDeque<(u64, Subject)>,
+}
+
+impl Journal {
+    /// Creates a journal for the commits that follow `store`.
+    #[must_use]
+    pub fn new(store: &Store) -> Self {
+        Self { start: store.version(), entries: VecDeque::new() }
+    }
+
+    /// Records the commit that caused `events` and resulted in `store`.
+    pub fn record(&mut self, store: &Store, events: &[Event]) {
+        let mut affected = Affected { store, subjects: BTreeSet::new() };
+        events.iter().for_each(|event| affected.add_event(event));
+        for subject in affected.subjects {
+            if self.entries.len() == MAX_ENTRIES
+                && let Some((index, _)) = self.entries.pop_front()
+            {
+                self.start = index;
+            }
+            self.entries.push_back((store.version(), subject));
+        }
+    }
+
+    /// Returns the entries of the commits after Raft index `since`, up to `store`, or `None` if
+    /// the journal does not cover them. Pass the result to [`Self::expand`].
+    #[must_use]
+    pub fn entries(&self, since: u64, store: &Store) -> Option<Vec<Subject>> {
+        if !(self.start..=store.version()).contains(&since) {
+            return None;
+        }
+        let after = |limit: u64| self.entries.partition_point(|(index, _)| *index <= limit);
+        let entries = self.entries.range(after(since)..after(store.version()));
+        Some(entries.map(|(_, subject)| *subject).collect())
+    }
+
+    /// Returns every subject that may have changed, given the journal's `entries`. This adds the
+    /// dependents that are too costly to determine for each commit.
+    #[must_use]
+    pub fn expand(entries: Vec<Subject>, store: &Store) -> BTreeSet<Subject> {
+        let mut subjects = BTreeSet::from_iter(entries);
+        let has_nodes = subjects.iter().any(|subject| matches!(subject.key, Key::Node(_)));
+        let mut keys = Vec::new();
+        for service in store.services() {
+            let key = Key::Service(service.id);
+            let is_listed = Subject::from_key(key).is_some_and(|own| subjects.contains(&own));
+            // The desired count of a global service depends on the nodes.
+            if is_listed || has_nodes && service.is_global() {
+                keys.push(key);
+                keys.extend(service.stack.map(Key::Stack));
+            }
+        }
+        // Leadership and voting rights change without a commit.
+        let managers = store.nodes().filter(|node| node.raft_id.is_some());
+        keys.extend(managers.map(|node| Key::Node(node.id)));
+        subjects.extend(keys.into_iter().filter_map(Subject::from_key));
+        subjects
+    }
+}
+
+/// Collects the subjects that one commit affects.
+struct Affected<'a> {
+    store: &'a Store,
+    subjects: BTreeSet<Subject>,
+}
+
+impl Affected<'_> {
+    fn add_event(&mut self, event: &Event) {
+        match event {
+            // A task that is still starting up changes no count and no reservation.
+            Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) }
+                if old.meta.version == new.meta.version && new.state() < TaskState::Running =>
+            {
+                self.subjects.extend(Subject::from_key(Key::Task(new.id)));
+                return;
+            }
+            // Tasks on a down node do not count as running.
+            Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) }
+                if old.status.state != new.status.state =>
+            {
+                let services = self.store.node_tasks(new.id).map(|task| Key::Service(task.service));
+                self.subjects.extend(services.filter_map(Subject::from_key));
+            }
+            _ => {}
+        }
+        event.objects().for_each(|object| self.add_object(object));
+    }
+
+    fn add_object(&mut self, object: &Object) {
+        let store = self.store;
+        self.subjects.extend(Subject::of(object));
+        match object {
+            Object::Payload(payload) => self.add_versions(payload),
+            Object::Task(_) | Object::Revision(_) => self.add_references(object),
+            Object::Service(service) => {
+                self.add_references(object);
+                // During an update, a service also uses the payloads of its earlier revisions.
+                for revision in store.revisions(service.id) {
+                    self.add_references(&Object::Revision(revision.clone()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds the objects whose counts, reservations or lists of users include `object`.
+    fn add_references(&mut self, object: &Object) {
+        let store = self.store;
+        for key in references(object) {
+            match key {
+                Key::Network(_) => {}
+                Key::Payload(id) => {
+                    if let Some(payload) = store.payload(id) {
+                        self.add_versions(payload);
+                    }
+                }
+                key => self.subjects.extend(Subject::from_key(key)),
+            }
+        }
+    }
+
+    fn add_versions(&mut self, payload: &Payload) {
+        for version in self.store.payload_versions(payload.kind(), &payload.spec.name) {
+            self.subjects.extend(Subject::of(&Object::Payload(version.clone())));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The work that all watches of a manager share: batching commits, computing counts and
+//! reservations, and confirming the quorum. It runs only while a watch is open.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use shoal_core::store::Store;
+use shoal_core::view::RaftGroup;
+use shoal_core::watch::Subject;
+use shoal_proto::v1::WatchEvent;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use crate::linearizable_read::{QUORUM_CHECK_INTERVAL, barrier};
+use crate::raft::Raft;
+
+/// Minimum time between two frames.
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval for detecting changes of the leader and the voters, which are not commits.
+const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A state of the cluster, and its difference from the previous frame.
+#[derive(Default)]
+pub(super) struct Frame {
+    pub(super) number: u64,
+    pub(super) store: Store,
+    pub(super) previous_store: Store,
+    /// The subjects that differ from the previous frame, or `None` if they are unknown.
+    pub(super) changed: Option<BTreeSet<Subject>>,
+    group: RaftGroup,
+    /// The events of the changed subjects that are costly to compute.
+    computed: BTreeMap<Subject, WatchEvent>,
+}
+
+impl Frame {
+    fn next(&self, raft: &Raft) -> Self {
+        let (store, group) = (raft.store(), raft.group());
+        let mut computed = BTreeMap::new();
+        let mut changed = raft.changed_since(self.store.version(), &store);
+        if let Some(changed) = &mut changed {
+            changed.retain(|&subject| {
+                if !subject.is_computed() {
+                    return true;
+                }
+                let event = subject.event(&store, &group, false);
+                let differs = event != self.event(subject, false);
+                computed.insert(subject, event);
+                differs
+            });
+        }
+        let (number, previous_store) = (self.number + 1, self.store.clone());
+        Self { number, store, previous_store, changed, group, computed }
+    }
+
+    pub(super) fn event(&self, subject: Subject, omit_task_spec: bool) -> WatchEvent {
+        let computed = self.computed.get(&subject).cloned();
+        computed.unwrap_or_else(|| subject.event(&self.store, &self.group, omit_task_spec))
+    }
+}
+
+/// Publishes frames and the results of quorum checks until it is dropped.
+pub(super) struct Feed {
+    pub(super) frames: watch::Receiver<Arc<Frame>>,
+    pub(super) quorum: watch::Receiver<Result<(), Status>>,
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl Feed {
+    fn start(raft: &Raft) -> Self {
+        let first = Frame { store: raft.store(), group: raft.group(), ..Frame::default() };
+        let (frame_sender, frames) = watch::channel(Arc::new(first));
+        let (quorum_sender, quorum) = watch::channel(Ok(()));
+        let tasks = [
+            tokio::spawn(publish_frames(raft.clone(), frame_sender)),
+            tokio::spawn(check_quorum(raft.clone(), quorum_sender)),
+        ];
+        Self { frames, quorum, tasks }
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+/// The manager's feed, if any watch is open.
+#[derive(Default)]
+pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
+
+impl SharedFeed {
+    pub(super) fn get_or_start(&self, raft: &Raft) -> Arc<Feed> {
+        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let feed = shared.upgrade().unwrap_or_else(|| Arc::new(Feed::start(raft)));
+        *shared = Arc::downgrade(&feed);
+        feed
+    }
+}
+
+/// Publishes a frame after each change, until Raft stops.
+async fn publish_frames(raft: Raft, frames: watch::Sender<Arc<Frame>>) {
+    loop {
+        let last = Arc::clone(&frames.borrow());
+        let index = last.store.version();
+        let committed = raft.store_until(|store| store.version() != index);
+        match timeout(GROUP_POLL_INTERVAL, committed).await {
+            Ok(false) => return,
+            Err(_) if raft.group() == last.group => continue,
+            Ok(true) | Err(_) => {}
+        }
+        let raft = raft.clone();
+        let Ok(frame) = spawn_blocking(move || last.next(&raft)).await else { return };
+        frames.send_replace(Arc::new(frame));
+        sleep(BATCH_INTERVAL).await;
+    }
+}
+
+async fn check_quorum(raft: Raft, results: watch::Sender<Result<(), Status>>) {
+    loop {
+        sleep(QUORUM_CHECK_INTERVAL).await;
+        if results.send(barrier(&raft).await.map(drop)).is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Label selectors, as used by list and prune requests and by `--filter label=`.
+
+use std::collections::BTreeMap;
+
+/// Returns whether `labels` match a `NAME` or `NAME=VALUE` selector.
+#[must_use]
+pub fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {
+    match selector.split_once('=') {
+        Some((name, value)) => labels.get(name).is_some_and(|actual| actual == value),
+        None => labels.contains_key(selector),
+    }
+}
+
+/// Returns whether `labels` match every `required` selector and no `excluded` selector.
+#[must_use]
+pub fn matches_labels(
+    labels: &BTreeMap<String, String>,
+    required: &[String],
+    excluded: &[String],
+) -> bool {
+    let has = |selector: &String| has_label(labels, selector);
+    required.iter().all(has) && !excluded.iter().any(has)
+}
