@@ -40,7 +40,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use error::BuildError;
 pub use run::{
-    Command, CommandError, CommandMount, HostSocket, MountSource, NetworkMode, Output, Runner,
+    Command, CommandError, CommandMount, SshAgent, SshRequest, MountSource, NetworkMode, Output, Runner,
     Running,
 };
 pub use source::context::Context;
@@ -80,8 +80,8 @@ pub struct BuildRequest {
     pub contexts: BTreeMap<String, Context>,
     /// Registry credentials.
     pub credentials: RegistryCredentials,
-    /// SSH agent sockets by ID.
-    pub ssh: BTreeMap<String, HostSocket>,
+    /// The client's SSH agents by ID.
+    pub ssh: BTreeMap<String, SshAgent>,
 }
 
 /// Builds images into an [`ImageStore`]. Clones share their state.

@@ -10,6 +10,7 @@ pub(super) mod options;
 mod pack;
 pub(super) mod progress;
 mod request;
+mod ssh_forwarding;
 pub(super) mod run;
 pub(super) mod secret;
 

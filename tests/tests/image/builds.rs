@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use shoal_proto::v1::build_step::State;
-use shoal_proto::v1::{BuildSecret, BuildSpec, BuildSsh};
+use shoal_proto::v1::{BuildSecret, BuildSpec};
 use shoal_tests::builder::{BuildReport, build};
 use shoal_tests::{Agent, Registry, serial_guard, skip, until};
 
@@ -301,23 +301,19 @@ fn run_can_use_client_ssh_agent() {
     let listener = UnixListener::bind(&socket).unwrap();
     std::thread::spawn(move || {
         let (mut client, _) = listener.accept().unwrap();
-        let mut words = [0; 4];
+        let mut words = [0; 8];
         client.read_exact(&mut words).unwrap();
         client.write_all(&words).unwrap();
     });
     let talk = "import os, socket; agent = socket.socket(socket.AF_UNIX); \
-                agent.connect(os.environ['SSH_AUTH_SOCK']); agent.sendall(b'keys'); print(agent.recv(4))";
+                agent.connect(os.environ['SSH_AUTH_SOCK']); \
+                message = bytes([0, 0, 0, 4]) + b'keys'; agent.sendall(message); \
+                assert agent.recv(8, socket.MSG_WAITALL) == message";
     let run = format!("RUN --mount=type=ssh,required python3 -c \"{talk}\"");
-    let mut spec = spec(&format!("FROM python\n{run}\n"));
-    let found = rustix::fs::stat(&socket).unwrap();
-    spec.ssh = vec![BuildSsh {
-        id: "default".into(),
-        socket: socket.display().to_string(),
-        device: found.st_dev,
-        inode: found.st_ino,
-    }];
-    let built = fixture.build_spec(spec);
-    assert_eq!((built.error.as_str(), built.output.as_str()), ("", "b'keys'\n"));
+    let context = tempfile::tempdir().unwrap();
+    std::fs::write(context.path().join("Dockerfile"), format!("FROM python\n{run}\n")).unwrap();
+    let ssh = format!("default={}", socket.display());
+    fixture.agent.must(&["build", "--ssh", &ssh, context.path().to_str().unwrap()]);
     fixture.wait_for_cleanup();
 }
 

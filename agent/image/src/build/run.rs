@@ -15,8 +15,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use shoal_proto::spec::platform::Platform;
-use shoal_proto::v1::Ulimit;
-use tokio::sync::mpsc;
+use shoal_proto::v1::{SshAgentData, Ulimit};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
@@ -163,10 +163,10 @@ pub enum MountSource {
         /// The UID and GID.
         owner: (u32, u32),
     },
-    /// A Unix socket that forwards to a host socket.
+    /// A Unix socket that forwards to the client's SSH agent.
     Socket {
-        /// The host socket to forward to.
-        to: HostSocket,
+        /// The SSH agent to forward to.
+        to: SshAgent,
         /// The permission bits of the socket in the container.
         mode: u32,
         /// The UID and GID.
@@ -186,14 +186,22 @@ impl fmt::Debug for MountSource {
     }
 }
 
-/// A host Unix socket that the client passed to the build.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostSocket {
-    /// The path on the host. It may go through /proc/PID/root, so PID reuse can make it refer to
-    /// another file.
-    pub path: PathBuf,
-    /// The expected device and inode of the socket (stat(2)).
-    pub identity: (u64, u64),
+/// One of the client's SSH agents.
+#[derive(Debug, Clone)]
+pub struct SshAgent {
+    /// The name under which the client offers the agent.
+    pub id: String,
+    /// Carries requests to the client.
+    pub requests: mpsc::Sender<SshRequest>,
+}
+
+/// A build step's request to an [`SshAgent`].
+#[derive(Debug)]
+pub struct SshRequest {
+    /// The message for the client.
+    pub message: SshAgentData,
+    /// Receives the client's response.
+    pub response: oneshot::Sender<SshAgentData>,
 }
 
 /// A resource that must stay alive while the command runs.

@@ -1,7 +1,7 @@
 //! Forwards the client's SSH agent to build commands.
 //!
-//! Each command gets its own relay socket. The client's socket cannot be bind-mounted: it may be in
-//! another mount namespace, and ssh-agent accepts only its own user and root.
+//! Each command gets its own relay socket. Its messages travel to the client over the build's
+//! stream, so the client can be on another machine and never names a path on this host.
 //!
 //! Each relay has a dedicated thread. Before Linux 6.16, a command can attach descriptors to a
 //! message, and the kernel closes them in the reading thread. Closing a pipe blocks for as long as
@@ -11,18 +11,19 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::thread::JoinHandleExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::fcntl::OFlag;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
-use rustix::fs::{OFlags, ResolveFlags};
-use shoal_image::build::HostSocket;
-use tokio::io::copy_bidirectional;
+use shoal_image::build::{SshAgent, SshRequest};
+use shoal_proto::v1::SshAgentData;
+use tokio::sync::oneshot;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -34,6 +35,10 @@ const MAX_CONNECTIONS: usize = 32;
 const MAX_SOCKETS: usize = 8;
 /// Interval between signals to a relay thread that has not exited yet.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum size of a request in bytes, as in OpenSSH.
+const MAX_REQUEST_BYTES: u32 = 256 << 10;
+
+static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(0);
 
 /// A command's socket relays. Dropping this stops them.
 #[derive(Default)]
@@ -44,7 +49,7 @@ impl Relays {
     pub(super) fn add(
         &mut self,
         socket_path: &Path,
-        to: &HostSocket,
+        to: &SshAgent,
         mode: u32,
         (user, group): (u32, u32),
     ) -> io::Result<()> {
@@ -53,12 +58,8 @@ impl Relays {
                 "a command can mount at most {MAX_SOCKETS} ssh sockets"
             )));
         }
-        let agent = open_path_no_symlinks(&to.path)?;
-        let found = agent.metadata()?;
-        if !found.file_type().is_socket() || (found.dev(), found.ino()) != to.identity {
-            return Err(io::Error::other("the socket passed to the build was removed or replaced"));
-        }
-        let dir = open_path(socket_path.parent().unwrap_or(Path::new("/")))?;
+        let agent = to.clone();
+        let dir = File::open(socket_path.parent().unwrap_or(Path::new("/")))?;
         let listener = std::os::unix::net::UnixListener::bind(
             fd_path(&dir).join(socket_path.file_name().unwrap_or_default()),
         )?;
@@ -100,89 +101,82 @@ async fn interrupt_until_exit<T>(thread: JoinHandle<T>) -> io::Result<()> {
     }
 }
 
-/// Opens a path with `O_PATH`, which also works for sockets.
-fn open_path(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(OFlag::O_PATH.bits()).open(path)
-}
-
-/// Opens a path under `/` or `/proc/PID/root` with `O_PATH`, without following symlinks. A
-/// container with write access to the directory could have replaced the socket with a symlink to
-/// the Shoal agent's socket.
-fn open_path_no_symlinks(path: &Path) -> io::Result<File> {
-    let parts = if path.starts_with("/proc") { 4 } else { 1 };
-    let (root, rest): (PathBuf, PathBuf) =
-        (path.iter().take(parts).collect(), path.iter().skip(parts).collect());
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    Ok(shoal_files::resolve(open_path(&root)?, &rest, OFlags::PATH, how)?.into())
-}
-
 /// Returns the /proc/self/fd path of a file, which fits the 107-byte limit for socket paths
 /// (unix(7)).
 fn fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-async fn serve(listener: UnixListener, agent: File) {
-    let address = fd_path(&agent);
+async fn serve(listener: UnixListener, agent: SshAgent) {
     let mut connections = JoinSet::new();
     while let Ok((mut client, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
         if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
         }
-        let address = address.clone();
+        let agent = agent.clone();
+        let connection = NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed);
         connections.spawn(async move {
             // The two endpoints report their own errors.
-            if let Ok(mut agent) = UnixStream::connect(address).await {
-                let _ = copy_bidirectional(&mut client, &mut agent).await;
-            }
+            while relay_request(&mut client, &agent, connection).await.is_some() {}
+            drop(client);
+            send(&agent, connection, Vec::new()).await;
         });
     }
 }
 
+/// Relays one length-prefixed request and its response. Returns `None` if either side has closed.
+async fn relay_request(client: &mut UnixStream, agent: &SshAgent, connection: u64) -> Option<()> {
+    let length = client.read_u32().await.ok().filter(|it| (1..=MAX_REQUEST_BYTES).contains(it))?;
+    let mut request = vec![0; length as usize];
+    client.read_exact(&mut request).await.ok()?;
+    let response = send(agent, connection, request).await?.await.ok()?.data;
+    let length = u32::try_from(response.len()).ok().filter(|length| *length > 0)?;
+    client.write_all(&[&length.to_be_bytes()[..], &response].concat()).await.ok()
+}
+
+async fn send(
+    agent: &SshAgent,
+    connection: u64,
+    data: Vec<u8>,
+) -> Option<oneshot::Receiver<SshAgentData>> {
+    let (response, receiver) = oneshot::channel();
+    let message = SshAgentData { id: agent.id.clone(), connection, data };
+    agent.requests.send(SshRequest { message, response }).await.ok()?;
+    Some(receiver)
+}
+
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
     use super::*;
 
-    fn host_socket(path: &Path) -> HostSocket {
-        let found = fs::metadata(path).unwrap();
-        HostSocket { path: path.to_owned(), identity: (found.dev(), found.ino()) }
+    fn echo_agent() -> SshAgent {
+        let (requests, mut received) = tokio::sync::mpsc::channel(1);
+        tokio::spawn(async move {
+            while let Some(SshRequest { message, response }) = received.recv().await {
+                let _ = response.send(message);
+            }
+        });
+        SshAgent { id: "default".to_owned(), requests }
     }
 
     #[tokio::test]
-    async fn relays_from_long_path_and_rejects_wrong_socket() {
+    async fn relays_from_long_path_and_rejects_oversized_request() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("d".repeat(100));
         fs::create_dir(&deep).unwrap();
-        let (own, agent) = (deep.join("own"), dir.path().join("agent"));
-        let listener = UnixListener::bind(&agent).unwrap();
-        tokio::spawn(async move {
-            let (mut client, _) = listener.accept().await.unwrap();
-            let mut words = [0; 4];
-            client.read_exact(&mut words).await.unwrap();
-            client.write_all(&words).await.unwrap();
-        });
+        let own = deep.join("own");
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.add(&own, &host_socket(&agent), 0o600, owner).unwrap();
+        relays.add(&own, &echo_agent(), 0o600, owner).unwrap();
         assert_eq!(fs::metadata(&own).unwrap().permissions().mode() & 0o777, 0o600);
-        let directory = open_path(&deep).unwrap();
+        let directory = File::open(&deep).unwrap();
         let mut client = UnixStream::connect(fd_path(&directory).join("own")).await.unwrap();
-        client.write_all(b"keys").await.unwrap();
-        let mut response = String::new();
-        client.read_to_string(&mut response).await.unwrap();
-        assert_eq!(response, "keys");
-        std::os::unix::fs::symlink(&agent, deep.join("link")).unwrap();
-        assert!(
-            relays
-                .add(&deep.join("other"), &host_socket(&deep.join("link")), 0o600, owner)
-                .is_err()
-        );
-        assert!(relays.add(&deep.join("file"), &host_socket(dir.path()), 0o600, owner).is_err());
-        let another = HostSocket { path: own, ..host_socket(&agent) };
-        assert!(relays.add(&deep.join("swapped"), &another, 0o600, owner).is_err());
+        client.write_all(b"\0\0\0\x04keys").await.unwrap();
+        client.write_u32(MAX_REQUEST_BYTES + 1).await.unwrap();
+        let mut response = Vec::new();
+        client.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"\0\0\0\x04keys");
     }
 
     #[tokio::test]
@@ -206,7 +200,7 @@ mod tests {
         let can_refuse = shoal_runtime::refuse_descriptors(listener.as_fd()).is_ok();
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let mut relays = Relays::default();
-        relays.add(&own, &host_socket(&agent), 0o600, owner).unwrap();
+        relays.add(&own, &echo_agent(), 0o600, owner).unwrap();
         let client = std::os::unix::net::UnixStream::connect(&own).unwrap();
         let fds = [listener.as_fd()];
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

@@ -1,17 +1,18 @@
 //! The image build API.
 
 mod dockerfile_errors;
+mod ssh_forwarding;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, HostSocket, RemoteContext};
+use shoal_image::build::{self, BuildError, Context, SshAgent, SshRequest, RemoteContext};
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
@@ -28,6 +29,7 @@ use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::ssh_forwarding::PendingRequests;
 use super::{OpError, OpStream};
 use crate::engine::build::CommandRunner;
 use crate::engine::node::Node;
@@ -99,10 +101,10 @@ fn context(
     })
 }
 
-/// Routes uploaded file lists and archive chunks to their readers.
-async fn receive(mut parts: OpStream<BuildRequest>, uploads: PendingUploads) {
+/// Routes uploaded file lists, archive chunks and SSH agent responses to their readers.
+async fn receive(mut parts: OpStream<BuildRequest>, uploads: PendingUploads, ssh: PendingRequests) {
     let PendingUploads { mut lists, mut archives } = uploads;
-    while !archives.is_empty() {
+    loop {
         let part = match parts.next().await {
             Some(Ok(BuildRequest { request: Some(Part::Archive(part)) })) => part,
             Some(Ok(BuildRequest { request: Some(Part::List(part)) })) => {
@@ -111,6 +113,10 @@ async fn receive(mut parts: OpStream<BuildRequest>, uploads: PendingUploads) {
                 } else if let Some(reader) = lists.get(&part.context) {
                     let _ = reader.send(part.files).await;
                 }
+                continue;
+            }
+            Some(Ok(BuildRequest { request: Some(Part::Ssh(response)) })) => {
+                ssh.complete(response);
                 continue;
             }
             // Unfinished archives are reported as truncated below.
@@ -133,6 +139,7 @@ fn request(
     node: &Node,
     mut spec: BuildSpec,
     peer: Option<i32>,
+    ssh_requests: &mpsc::Sender<SshRequest>,
 ) -> Result<(build::BuildRequest, PendingUploads), OpError> {
     let mut uploads = PendingUploads::default();
     let mut contexts = BTreeMap::new();
@@ -143,10 +150,7 @@ fn request(
     }
     let mut ssh = BTreeMap::new();
     for agent in std::mem::take(&mut spec.ssh) {
-        // Resolve the path in the client's mount namespace.
-        let root = peer.map_or_else(|| "/".to_owned(), |peer| format!("/proc/{peer}/root"));
-        let path = Path::new(&root).join(agent.socket.trim_start_matches('/'));
-        ssh.insert(agent.id, HostSocket { path, identity: (agent.device, agent.inode) });
+        ssh.insert(agent.id.clone(), SshAgent { id: agent.id, requests: ssh_requests.clone() });
     }
     let credentials = node.registry_auth(std::mem::take(&mut spec.registry_auths).into_values());
     Ok((build::BuildRequest { spec, contexts, credentials, ssh }, uploads))
@@ -167,21 +171,28 @@ impl BuildOps {
             ));
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
-        let (request, uploads) = self::request(&self.node, spec, process)?;
+        let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
+let (request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);
+            let ssh = PendingRequests::default();
             let forward = async {
-                while let Some(progress) = updates.recv().await {
+                loop {
+                    let progress = tokio::select! {
+                        progress = updates.recv() => progress,
+                        Some(request) = ssh_requests.recv() => Some(ssh.register(request)),
+                    };
+                    let Some(progress) = progress else { break };
                     if sender.send(Ok(progress)).await.is_err() {
                         break;
                     }
                 }
             };
             let work = async {
-                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads)));
+                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads, ssh.clone())));
                 builder.build(runner, request, progress).await
             };
             let built = tokio::select! {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::path::PathBuf;
 
 use shoal_compose::{Errors, ServiceBuild, Stack};
 use shoal_proto::v1::BuildSpec;
@@ -20,18 +21,29 @@ pub trait BuildContext: Clone {
 pub struct Job<C> {
     /// Label for this job's steps. Empty if there is only one job.
     pub name: String,
-    /// Build spec, without the contexts and the output.
+    /// Build spec, without the contexts, the SSH agents and the output.
     pub spec: BuildSpec,
     /// The contexts by name. The main context's name is empty.
     pub contexts: BTreeMap<String, C>,
     /// Maps a context name to the index of the job whose image provides it.
     pub needs: BTreeMap<String, usize>,
+    /// The SSH agents to forward, by ID.
+    pub ssh: BTreeMap<String, SshSocket>,
+}
+
+/// The socket of an SSH agent on the client's machine.
+#[derive(Debug, Clone)]
+pub struct SshSocket {
+    /// Canonical path.
+    pub path: PathBuf,
+    /// Device and inode numbers, which reveal a replaced socket.
+    pub identity: (u64, u64),
 }
 
 impl<C> Job<C> {
     /// Creates a job that depends on no other job.
     pub fn new(name: String, spec: BuildSpec, contexts: BTreeMap<String, C>) -> Self {
-        Self { name, spec, contexts, needs: BTreeMap::new() }
+        Self { name, spec, contexts, needs: BTreeMap::new(), ssh: BTreeMap::new() }
     }
 }
 

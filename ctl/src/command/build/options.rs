@@ -228,7 +228,6 @@ impl Options {
             tags: self.tag.iter().map(|name| image_name::with_default_tag(name)).collect(),
             platforms: self.platform.clone(),
             secrets: self.secret.iter().map(|one| one.read(untrusted)).collect::<Result<_, _>>()?,
-            ssh: ssh.collect::<Result<_, _>>()?,
             no_cache: self.no_cache,
             no_cache_filter: self.no_cache_filter.clone(),
             pull: self.pull,
@@ -244,7 +243,7 @@ impl Options {
             args,
             ..BuildSpec::default()
         };
-        Ok(Job::new(String::new(), spec, contexts))
+        Ok(Job { ssh: ssh.collect::<Result<_, _>>()?, ..Job::new(String::new(), spec, contexts) })
     }
 
     /// Opens the Dockerfile and the main context.

@@ -7,8 +7,8 @@ use shoal_deploy::build::ProgressSender;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request;
 use shoal_proto::v1::builds_client::BuildsClient;
-use shoal_proto::v1::{BuildDone, BuildOutput, BuildRequest, BuildSpec};
-use shoal_rpc::client::Transport;
+use shoal_proto::v1::{BuildDone, BuildOutput, BuildRequest, BuildSpec, BuildSsh};
+use shoal_rpc::client::{Client, Transport};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -16,6 +16,7 @@ use tonic::{Code, Status};
 use super::context::{Contexts, Source};
 use super::export::Sink;
 use super::pack;
+use super::ssh_forwarding::SshAgents;
 use super::run::{Destination, Job};
 
 /// Capacity of the request channel, in messages.
@@ -27,7 +28,7 @@ const CHANNEL_CAPACITY: usize = 8;
 ///
 /// Returns the agent's error as a [`Status`], or a local I/O error.
 pub(super) async fn run_build(
-    mut builds: BuildsClient<Transport>,
+    mut client: Client,
     number: usize,
     job: Job,
     destination: Destination,
@@ -36,10 +37,12 @@ pub(super) async fn run_build(
     let mut sink = Sink::open(&destination.export.target, &destination.untrusted)?;
     let mut spec = job.spec;
     spec.output = Some(BuildOutput { kind: destination.export.kind.into() });
+    let mut ssh = SshAgents::open(&job.ssh)?;
+    spec.ssh = job.ssh.into_keys().map(|id| BuildSsh { id }).collect();
     // A streamed archive cannot be replayed, so upload all contexts on the first attempt.
-    let mut upload = job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
+    let mut upload = client.is_remote || job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
     let done = loop {
-        let attempt = Attempt { builds: &mut builds, spec: &spec, contexts: &job.contexts, upload };
+        let attempt = Attempt { builds: &mut client.builds, ssh: &mut ssh, spec: &spec, contexts: &job.contexts, upload };
         match attempt.run(&mut sink, &events, number).await? {
             Some(done) => break done,
             None => upload = true,
@@ -51,6 +54,7 @@ pub(super) async fn run_build(
 
 struct Attempt<'a> {
     builds: &'a mut BuildsClient<Transport>,
+    ssh: &'a mut SshAgents,
     spec: &'a BuildSpec,
     contexts: &'a Contexts,
     /// Whether directories are uploaded instead of read in place by the agent.
@@ -73,6 +77,7 @@ impl Attempt<'_> {
         let (answer, answers) = std::sync::mpsc::channel();
         if self.upload {
             let (contexts, is_fresh) = (self.contexts.clone(), self.spec.no_cache);
+            let requests = requests.clone();
             // The thread is detached so that Ctrl-C works while it is blocked on stdin.
             thread::spawn(move || {
                 if let Err(error) = pack::send(&contexts, &requests, &answers, is_fresh) {
@@ -89,6 +94,13 @@ impl Attempt<'_> {
                 match step.progress {
                     Some(Progress::Archive(piece)) => sink.write(&piece)?,
                     Some(Progress::CachedFiles(files)) => drop(answer.send(files)),
+                    Some(Progress::Ssh(request)) => {
+                        if let Some(response) = self.ssh.respond(request).await {
+                            let request = Some(Request::Ssh(response));
+                            // If the stream is closed, its status follows.
+                            let _ = requests.send(BuildRequest { request }).await;
+                        }
+                    }
                     Some(Progress::Done(done)) => {
                         events.send((number, Progress::Done(done.clone()))).await?;
                         return Ok(done);

@@ -109,7 +109,7 @@ pub(in crate::command) async fn build(
         RefCell::new(Display::new(style, jobs.iter().map(|job| job.name.clone()).collect()));
     let mut warnings: Vec<Vec<BuildWarning>> = vec![Vec::new(); jobs.len()];
     let start = |number, job, progress| {
-        run_build(client.builds.clone(), number, job, destination.clone(), progress)
+        run_build(client.clone(), number, job, destination.clone(), progress)
     };
     let show = |number: usize, progress: Progress| {
         let mut display = display.borrow_mut();

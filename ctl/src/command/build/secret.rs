@@ -9,7 +9,8 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::FileType;
 use shoal_files::kind;
-use shoal_proto::v1::{BuildSecret, BuildSsh};
+use shoal_proto::v1::BuildSecret;
+use shoal_deploy::build::SshSocket;
 
 use crate::command::container::mount::fields;
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};
@@ -99,7 +100,7 @@ pub(in crate::command) fn ssh(
     id: &str,
     socket: &str,
     untrusted: &UntrustedDirs,
-) -> anyhow::Result<BuildSsh> {
+) -> anyhow::Result<(String, SshSocket)> {
     let socket = match socket {
         "" => env::var(SSH_AUTH_SOCK).map_err(|_| {
             anyhow!(
@@ -117,14 +118,8 @@ pub(in crate::command) fn ssh(
              omit the path"
         );
     }
-    // Send the resolved path. The agent follows no symlinks, because one swapped in later could
-    // point to any socket (TOCTOU).
-    Ok(BuildSsh {
-        id: id.to_owned(),
-        socket: found.real.display().to_string(),
-        device: stat.st_dev,
-        inode: stat.st_ino,
-    })
+    let identity = found.identity().with_context(missing)?;
+    Ok((id.to_owned(), SshSocket { path: found.real, identity }))
 }
 
 #[cfg(test)]
@@ -168,7 +163,7 @@ mod tests {
         let _listener = UnixListener::bind(path("agent")).unwrap();
         fs::write(path("key"), "").unwrap();
         let ssh = |id: &str, socket: &str| ssh(id, socket, &UntrustedDirs::default());
-        assert!(ssh("default", &path("agent")).unwrap().socket.ends_with("/agent"));
+        assert!(ssh("default", &path("agent")).unwrap().1.path.ends_with("agent"));
         assert!(ssh("default", &path("key")).unwrap_err().to_string().contains("ssh-add"));
         assert!(ssh("default", &path("none")).is_err());
     }

@@ -59,7 +59,7 @@ pub(in crate::command) async fn load(client: &mut Client, args: Load) -> anyhow:
         let mut images = client.images.clone();
         async move { images.load_images(parts).await }
     };
-    let loaded = Archive::open(args.input.as_deref())?.upload(load).await?;
+    let loaded = Archive::open(args.input.as_deref())?.upload(client.is_remote, load).await?;
     for image in loaded.images {
         for (name, before) in &image.moved_tags {
             output::note(format!(

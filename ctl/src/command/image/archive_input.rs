@@ -46,20 +46,21 @@ impl Archive {
         self.file
     }
 
-    /// Passes the archive to the RPC `call`. If the agent cannot access the file, repeats the call
-    /// and streams the contents.
+    /// Passes the archive to the RPC `call`. Streams the contents if the agent is remote or cannot
+    /// access the file.
     ///
     /// # Errors
     ///
     /// Returns the agent's error, or an error if the archive cannot be read.
     pub(super) async fn upload<T, Answer>(
         self,
+        is_remote: bool,
         call: impl Fn(ReceiverStream<ArchivePart>) -> Answer,
     ) -> anyhow::Result<T>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
-        if let Some(file_ref) = self.file_ref() {
+        if let Some(file_ref) = self.file_ref().filter(|_| !is_remote) {
             let (sender, parts) = mpsc::channel(1);
             sender.send(ArchivePart { part: Some(Part::File(file_ref)) }).await?;
             drop(sender);

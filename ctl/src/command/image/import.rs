@@ -99,7 +99,7 @@ pub(in crate::command) async fn run(client: &mut Client, args: Import) -> anyhow
         let parts = parts.map(move |part| request(Part::Archive(part)));
         async move { images.import_image(tokio_stream::once(first).chain(parts)).await }
     };
-    let image = archive.upload(import).await?.image.unwrap_or_default();
+    let image = archive.upload(client.is_remote, import).await?.image.unwrap_or_default();
     output::line(image.id)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -115,8 +115,7 @@ impl BuildOverrides {
         job.spec.args.extend(args);
         for text in &self.ssh {
             let (id, socket) = text.split_once('=').unwrap_or((text, ""));
-            job.spec.ssh.retain(|one| one.id != id);
-            job.spec.ssh.push(crate::command::build::secret::ssh(id, socket, untrusted)?);
+            job.ssh.extend([crate::command::build::secret::ssh(id, socket, untrusted)?]);
         }
         // This entitlement grants control of the host, and the compose file may be untrusted.
         job.spec.entitlements.retain(|entitlement| entitlement != "security.insecure");

@@ -85,6 +85,11 @@ impl ResolvedPath {
         self.entry.as_ref().map(|(_, found)| found)
     }
 
+    /// Returns the target's device and inode numbers, or `None` if it does not exist.
+    pub(crate) fn identity(&self) -> Option<(u64, u64)> {
+        self.stat().map(identity)
+    }
+
     /// Returns a `/proc/self/fd` path to the target. It survives renames and is valid while `self`
     /// is alive.
     pub(crate) fn fd_path(&self) -> io::Result<PathBuf> {

@@ -51,8 +51,8 @@ pub(in crate::build) struct Solver {
     pub(in crate::build) credentials: RegistryCredentials,
     /// The SSRF policy for URLs in the Dockerfile.
     pub(in crate::build) ssrf_guard: SsrfGuard,
-    /// SSH agent sockets by ID.
-    pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::HostSocket>>,
+    /// The client's SSH agents by ID.
+    pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::SshAgent>>,
     pub(in crate::build) report: Reporter,
     pub(in crate::build) stop: CancelToken,
     /// Limits the number of steps that execute concurrently.

@@ -49,13 +49,12 @@ pub(super) fn job(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Re
         dockerfile_name: script.name,
         ignore: script.ignore,
         secrets,
-        ssh: ssh.collect::<Result<_, _>>()?,
         cache_from: caches("cache_from", &build.spec.cache_from),
         cache_to: caches("cache_to", &build.spec.cache_to),
         source_date_epoch: epoch(&build.spec.args)?,
         ..build.spec.clone()
     };
-    Ok(Job::new(build.name.clone(), spec, contexts))
+    Ok(Job { ssh: ssh.collect::<Result<_, _>>()?, ..Job::new(build.name.clone(), spec, contexts) })
 }
 
 fn open(build: &ServiceBuild, untrusted: &UntrustedDirs) -> anyhow::Result<(Dockerfile, Source)> {
