@@ -1,5 +1,6 @@
 //! Agent configuration from flags and an optional TOML file. Flags take precedence.
 
+mod api_port;
 pub(crate) mod generic_resources;
 pub(crate) mod hide_secret_args;
 mod hosts_toml;
@@ -59,6 +60,9 @@ pub(crate) struct Arguments {
     /// Address advertised to other nodes [default: the host's outbound source address]
     #[arg(long, value_name = "ADDR[:PORT]")]
     advertise: Option<String>,
+
+    #[command(flatten)]
+    api: api_port::ApiPortConfig,
 
     /// Join an existing cluster through these managers. A node that has already joined looks for
     /// its managers there too, and needs no token
@@ -178,6 +182,11 @@ struct ConfigFile {
     name: Option<String>,
     listen: Option<SocketAddr>,
     advertise: Option<String>,
+    api_listen: Option<SocketAddr>,
+    #[serde(default)]
+    api_names: Vec<String>,
+    api_cert: Option<PathBuf>,
+    api_key: Option<PathBuf>,
     #[serde(default)]
     join: Vec<String>,
     token: Option<String>,
@@ -236,6 +245,7 @@ pub(crate) struct Config {
     /// Whether `listen` was not set explicitly, so that another port may be used.
     pub(crate) listen_is_default: bool,
     pub(crate) advertise: Option<String>,
+    pub(crate) api: api_port::ApiPortConfig,
     /// Manager addresses from `--join`, as `HOST:PORT`.
     pub(crate) join: Vec<String>,
     pub(crate) token: Option<String>,
@@ -274,6 +284,7 @@ impl Arguments {
             None if Path::new(DEFAULT_FILE).exists() => read(Path::new(DEFAULT_FILE))?,
             None => ConfigFile::default(),
         };
+        let api = self.api.resolve(&file)?;
         let listen = self.listen.or(file.listen);
         let addresses = if self.join.is_empty() { file.join } else { self.join };
         let token = self.token.or(file.token);
@@ -291,6 +302,7 @@ impl Arguments {
             listen: listen.unwrap_or(DEFAULT_LISTEN),
             listen_is_default: listen.is_none(),
             advertise: self.advertise.or(file.advertise),
+            api,
             join: addresses.iter().map(|to| with_default_port(to, DEFAULT_LISTEN.port())).collect(),
             token,
             restore: self.restore,

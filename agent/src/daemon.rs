@@ -40,7 +40,9 @@ use crate::engine::task::{Tasks, collect_garbage};
 use crate::engine::volume_steps::VolumeSteps;
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
-use crate::server::registry::{self, ListenerConfig};
+use crate::server::api_port::ApiPort;
+use crate::server::external_tls::{ListenerConfig, PortKind};
+use crate::server::registry;
 use crate::{host, server, session};
 
 /// Name of the local socket through which this node pulls from the cluster registry.
@@ -118,7 +120,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         collect_garbage(&node, &ids.collect(), &running.collect()).await;
     }
     tokio::spawn(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
-    open_registry(&config, &registry, &node, &address, &stop).await?;
+    open_registry(&config, &registry, &role, &node, &address, &stop).await?;
+    let _api_port = open_api_port(&config, &api, &role, &node, &address).await?;
     let keeper = node.clone();
     tokio::spawn(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
@@ -181,6 +184,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
 async fn open_registry(
     config: &Config,
     registry: &Registry,
+    role: &RoleHandle,
     node: &Node,
     address: &str,
     stop: &CancellationToken,
@@ -188,18 +192,40 @@ async fn open_registry(
     let keeper = registry.clone();
     tokio::spawn(async move { keeper.run_replication().await });
     let Some(listen) = config.registry else { return Ok(()) };
+    let port = ListenerConfig {
+        kind: PortKind::Registry,
+        listen,
+        certificate: config.registry_cert.clone(),
+        names: server_names(node, address),
+    };
+    let (listener, tls) = port.open(role.clone()).await?;
+    tracing::info!(address = %listener.local_addr()?, "cluster registry is listening");
+    tokio::spawn(registry::serve_port(registry.clone(), tls, listener, stop.clone()));
+    Ok(())
+}
+
+/// Opens the public API port, if it is configured. It serves no call before the manager has started.
+async fn open_api_port(
+    config: &Config,
+    api: &UserApi,
+    role: &RoleHandle,
+    node: &Node,
+    address: &str,
+) -> anyhow::Result<Option<ApiPort>> {
+    let Some(listen) = config.api.listen else { return Ok(None) };
+    let mut names = [server_names(node, address), config.api.names.clone()].concat();
+    names.extend(Some(listen.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    let certificate = config.api.cert.clone().zip(config.api.key.clone());
+    let port = ListenerConfig { kind: PortKind::Api, listen, certificate, names };
+    ApiPort::start(port, role.clone(), api.clone()).await.map(Some)
+}
+
+/// Returns the names by which external clients reach a node that advertises `address`.
+fn server_names(node: &Node, address: &str) -> Vec<String> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let names =
         [host.trim_matches(['[', ']']), &host::name(), &node.name, "localhost", "127.0.0.1"];
-    let port = ListenerConfig {
-        listen,
-        certificate: config.registry_cert.clone(),
-        names: names.map(str::to_owned).to_vec(),
-    };
-    let listener = port.open().await?;
-    tracing::info!(address = %listener.local_addr()?, "cluster registry is listening");
-    tokio::spawn(registry::serve_port(registry.clone(), port, listener, stop.clone()));
-    Ok(())
+    names.map(str::to_owned).to_vec()
 }
 
 /// Loads the stored membership. A locked manager waits for its unlock key.

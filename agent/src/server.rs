@@ -1,6 +1,9 @@
-//! The agent's servers: a Unix socket for local clients and a mutual TLS port for nodes.
+//! The agent's servers: a Unix socket for local clients, a mutual TLS port for nodes, and optional
+//! ports for clients outside the cluster.
 
+pub(crate) mod api_port;
 mod connection_limits;
+pub(crate) mod external_tls;
 mod handshake;
 mod idle_timeout;
 mod reflection;

@@ -4,18 +4,30 @@
 //! CA is dropped. Each phase starts once every node has completed the previous one. A node that is
 //! down blocks the rotation until it returns or is removed.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use shoal_core::store::{Cluster, Object, Store};
 use shoal_proto::v1::ClusterState;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::ca::{ClusterCa, ca_digests};
+use crate::ca::{CaError, ClusterCa, ca_digests};
 use crate::raft::{ProposeError, Raft};
 use crate::transaction;
 
 /// Delay before retrying a phase change that failed to commit.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Number of rotations that an API token survives.
+const MAX_FORMER_API_CERTIFICATES: usize = 16;
+
+/// Stores an API certificate from the root CA that is about to be replaced, for the clients whose
+/// tokens pin that root.
+pub(crate) fn keep_api_certificate(state: &mut ClusterState, now: SystemTime) -> Result<(), CaError> {
+    let certificate = ClusterCa::from_state(state)?.issue_api_cert(now)?;
+    let former = &mut state.former_api_certificates;
+    former.push(certificate);
+    former.drain(..former.len().saturating_sub(MAX_FORMER_API_CERTIFICATES));
+    Ok(())
+}
 
 /// Returns the names of the nodes that have not completed the current phase. Empty if no rotation
 /// is in progress.

@@ -211,18 +211,6 @@ impl Manager {
         ca.issue(node, role, validity, SystemTime::now()).ok()
     }
 
-    /// Issues a TLS server certificate and key, as PEM, for `names`. Returns `None` before the
-    /// cluster is bootstrapped. See [`ClusterCa::issue_server_cert`].
-    #[must_use]
-    pub fn issue_server_cert(
-        &self,
-        names: Vec<String>,
-        validity: Duration,
-    ) -> Option<(String, String)> {
-        let ca = ClusterCa::from_state(&self.raft.store().cluster()?.state).ok()?;
-        ca.issue_server_cert(names, validity, SystemTime::now()).ok()
-    }
-
     /// Waits until the cluster's unlock key differs from `known`. Returns `false` if Raft has
     /// stopped.
     pub async fn unlock_key_differs(&self, known: Option<&UnlockKey>) -> bool {

@@ -64,15 +64,6 @@ impl RunningManager {
         self.manager.store()
     }
 
-    /// Issues a server certificate and key for this node. See [`Manager::issue_server_cert`].
-    pub(crate) fn issue_server_cert(
-        &self,
-        names: Vec<String>,
-        validity: Duration,
-    ) -> Option<(String, String)> {
-        self.manager.issue_server_cert(names, validity)
-    }
-
     /// Waits until the store satisfies `done` or the manager stops.
     pub(crate) async fn wait_until(&self, done: impl Fn(&Store) -> bool) {
         self.manager.store_until(done).await;
@@ -105,6 +96,12 @@ impl RoleHandle {
         let known = current.wait_for(|now| !matches!(now, Role::Unknown)).await;
         // The sender is in `self`.
         known.map_or(Role::Worker, |known| known.clone())
+    }
+
+    /// Waits until this node has no running manager.
+    pub(crate) async fn wait_until_not_manager(&self) {
+        // The sender is in `self`.
+        let _ = self.current.subscribe().wait_for(|now| !matches!(now, Role::Manager(_))).await;
     }
 
     pub(crate) fn lock(&self) {

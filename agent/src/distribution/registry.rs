@@ -100,11 +100,6 @@ impl Registry {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Returns the current role of this node.
-    pub(crate) async fn role(&self) -> Role {
-        self.shared.role.current().await
-    }
-
     pub(crate) async fn handle(&self, request: Request<Body>, caller: Caller) -> Response<Body> {
         let path = request.uri().path().to_owned();
         match self.serve(request, caller).await {

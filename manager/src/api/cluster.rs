@@ -168,6 +168,8 @@ impl Api {
                         "this certificate is already the cluster's root CA",
                     ));
                 }
+                crate::ca_rotation::keep_api_certificate(state, now)
+                    .map_err(|error| Status::internal(error.to_string()))?;
                 state.next_root = Some(next);
                 state.next_root_issues = false;
                 Ok(root_pem)

@@ -9,7 +9,8 @@ use rcgen::{
 };
 use shoal_files::atomic;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{ClusterState, NodeRole, RootCa};
+use shoal_proto::v1::{ClusterState, NodeRole, RootCa, ServerCertificate};
+use shoal_rpc::client::API_SERVER_NAME;
 use time::OffsetDateTime;
 
 use super::{
@@ -176,10 +177,33 @@ impl ClusterCa {
         now: SystemTime,
     ) -> Result<(String, String), CaError> {
         // These names are reserved for node authentication.
-        names.retain(|name| !name.ends_with(".shoal.internal"));
+        names.retain(|name| !name.to_ascii_lowercase().ends_with(".shoal.internal"));
+        self.server_cert(names, validity, now)
+    }
+
+    /// Issues the certificate for API clients whose token pins the issuing root. It is as long-lived
+    /// as a root, because it cannot be renewed after a rotation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if key generation fails.
+    pub fn issue_api_cert(&self, now: SystemTime) -> Result<ServerCertificate, CaError> {
+        let names = vec![API_SERVER_NAME.to_owned()];
+        let (cert_pem, key_pem) = self.server_cert(names, ROOT_VALIDITY, now)?;
+        Ok(ServerCertificate { chain_pem: bundle(&cert_pem, &self.root.cert_pem), key_pem })
+    }
+
+    fn server_cert(
+        &self,
+        names: Vec<String>,
+        validity: Duration,
+        now: SystemTime,
+    ) -> Result<(String, String), CaError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(names)?;
-        params.distinguished_name = name("shoal registry", None, &self.cluster);
+        params.distinguished_name = name("shoal server", None, &self.cluster);
+        // Strict verifiers, such as Python's, require it (RFC 5280, section 4.2.1.1).
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         set_validity(&mut params, now, validity);

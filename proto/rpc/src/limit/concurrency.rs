@@ -50,13 +50,18 @@ impl<K: Ord> ConcurrencyLimiter<K> {
 pub fn with_permit<T: Send + Sync + 'static>(body: Body, permit: T) -> Body {
     let permit = Arc::new(permit);
     let attach_permit =
-        move |bytes| Bytes::from_owner(BytesWithPermit { bytes, _permit: Arc::clone(&permit) });
+        move |bytes| bytes_with_permit(bytes, Arc::clone(&permit));
     Body::new(body.map_frame(move |frame| frame.map_data(&attach_permit)))
+}
+
+/// Wraps `bytes` so that they hold `permit` until they are dropped.
+pub fn bytes_with_permit<T: Send + 'static>(bytes: Bytes, permit: T) -> Bytes {
+    Bytes::from_owner(BytesWithPermit { bytes, _permit: permit })
 }
 
 struct BytesWithPermit<T> {
     bytes: Bytes,
-    _permit: Arc<T>,
+    _permit: T,
 }
 
 impl<T> AsRef<[u8]> for BytesWithPermit<T> {

@@ -1,0 +1,127 @@
+//! The public API port (`--api-listen`): gRPC, gRPC-Web and the dashboard over TLS.
+//!
+//! TLS and HTTP run on a thread of their own, so that a flood cannot occupy the threads that serve
+//! Raft and heartbeats. Only calls with a valid token move to those threads.
+
+mod admission;
+mod dispatch;
+mod token_limits;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use rustix::net::sockopt;
+use shoal_rpc::accept::incoming;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio_rustls::server::TlsStream;
+
+use self::admission::{Admission, Ticket};
+use self::dispatch::Dispatcher;
+use super::MAX_STREAMS;
+use super::external_tls::{ExternalTls, ListenerConfig};
+use crate::api::UserApi;
+use crate::cluster::role::RoleHandle;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a connection without an authenticated call is asked to close, and the further
+/// time that its requests then have to finish.
+const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval of HTTP/2 pings and TCP keepalive probes.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// Time after which a client that neither responds nor reads from its socket is disconnected.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size in bytes of an HTTP/1.1 connection's buffers and of an HTTP/2 stream's send buffer.
+const MAX_BUFFER_BYTES: usize = 64 << 10;
+
+/// The running API port. Dropping it closes the listener and all connections.
+pub(crate) struct ApiPort(Option<Runtime>);
+
+impl ApiPort {
+    /// Starts serving. Fails if the address is unavailable or the certificate is invalid.
+    pub(crate) async fn start(
+        config: ListenerConfig,
+        role: RoleHandle,
+        api: UserApi,
+    ) -> anyhow::Result<Self> {
+        let (listener, tls) = config.open(role.clone()).await?;
+        tracing::info!(address = %listener.local_addr()?, "the API port is listening");
+        let (listener, dispatcher) = (listener.into_std()?, Dispatcher::new(api));
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("api-port").enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let port = Self(Some(runtime));
+        let _context = handle.enter();
+        handle.spawn(accept(TcpListener::from_std(listener)?, tls, role, dispatcher));
+        Ok(port)
+    }
+}
+
+impl Drop for ApiPort {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispatcher: Dispatcher) {
+    let mut admission = Admission::new();
+    let mut established = incoming(listener, tls, HANDSHAKE_TIMEOUT);
+    while let Some((stream, peer)) = established.recv().await {
+        let (ticket, role) = (admission.admit(peer.ip()), role.clone());
+        let connection = serve_connection(stream, Arc::clone(&ticket), dispatcher.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = connection => {}
+                () = ticket.evicted() => {}
+                // Clients then fail over to another manager.
+                () = role.wait_until_not_manager() => {}
+            }
+        });
+    }
+}
+
+async fn serve_connection(stream: TlsStream<TcpStream>, ticket: Arc<Ticket>, dispatcher: Dispatcher) {
+    if let Err(error) = detect_stalls(stream.get_ref().0) {
+        return tracing::warn!(%error, "cannot set the timeouts of an API connection");
+    }
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).max_buf_size(MAX_BUFFER_BYTES);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_send_buf_size(MAX_BUFFER_BYTES)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(STALL_TIMEOUT);
+    let shared = Arc::clone(&ticket);
+    let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+        let response = dispatcher.clone().serve(request, Arc::clone(&shared));
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    // Errors of client connections are not worth reporting.
+    if tokio::time::timeout(PREAUTH_TIMEOUT, &mut connection).await.is_ok() {
+        return;
+    }
+    if ticket.is_authenticated() {
+        let _ = connection.await;
+    } else {
+        connection.as_mut().graceful_shutdown();
+        let _ = tokio::time::timeout(PREAUTH_TIMEOUT, connection).await;
+    }
+}
+
+/// Makes the kernel close the connection if the peer is gone or its receive window stays closed
+/// (`TCP_USER_TIMEOUT` in tcp(7)). Unlike pings, this also covers HTTP/1.1 and WebSockets.
+fn detect_stalls(socket: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_socket_keepalive(socket, true)?;
+    sockopt::set_tcp_keepidle(socket, PING_INTERVAL)?;
+    sockopt::set_tcp_user_timeout(socket, STALL_TIMEOUT.as_millis() as u32)
+}

@@ -1,0 +1,114 @@
+//! Sends each request of the API port to the gRPC API or to the dashboard.
+
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+
+use http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
+    AUTHORIZATION, CONTENT_TYPE, HOST,
+};
+use http::{HeaderMap, HeaderValue, Request, Response, Version};
+use hyper::body::Incoming;
+use shoal_rpc::auth::BearerToken;
+use shoal_rpc::client::Transport;
+use shoal_rpc::method::Method;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+use tonic::body::Body;
+use tonic_web::GrpcWebLayer;
+use tower::{Layer as _, ServiceExt as _};
+
+use super::admission::Ticket;
+use super::token_limits::TokenLimits;
+use crate::api::UserApi;
+use crate::server::MAX_HEADER_COUNT;
+
+/// The services behind the API port. Clones share state.
+#[derive(Clone)]
+pub(super) struct Dispatcher {
+    api: Transport,
+    dashboard: axum::Router,
+}
+
+impl Dispatcher {
+    /// Creates a dispatcher whose authenticated calls run on the current runtime.
+    pub(super) fn new(api: UserApi) -> Self {
+        let (limits, handlers) = (TokenLimits::new(), Handle::current());
+        let api = Transport::from_fn(move |request| {
+            call(api.clone(), limits.clone(), handlers.clone(), request)
+        });
+        Self { dashboard: shoal_dashboard::router(api.clone(), shoal_dashboard::Access::Token), api }
+    }
+
+    /// Serves a request of the connection that holds `ticket`.
+    pub(super) fn serve(
+        self,
+        mut request: Request<Incoming>,
+        ticket: Arc<Ticket>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        ticket.count_request();
+        request.extensions_mut().insert(ticket);
+        let path = request.uri().path();
+        let is_preflight = request.method() == http::Method::OPTIONS && Method::lookup(path).is_ok();
+        let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+        let is_grpc = content_type.is_some_and(|text| text.starts_with(b"application/grpc"))
+            && !path.starts_with("/api/");
+        Box::pin(async move {
+            if is_preflight {
+                allow_any_origin(Response::default())
+            } else if is_grpc {
+                let Ok(response) = GrpcWebLayer::new().layer(self.api).oneshot(request).await;
+                allow_any_origin(response)
+            } else {
+                let Ok(response) = self.dashboard.oneshot(request).await;
+                response.map(Body::new)
+            }
+        })
+    }
+}
+
+/// Serves a gRPC call that should carry a token.
+async fn call(
+    api: UserApi,
+    limits: TokenLimits,
+    handlers: Handle,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    if request.headers().len() > MAX_HEADER_COUNT {
+        return Err(Status::invalid_argument("too many headers"));
+    }
+    // A gRPC-Web call may arrive over HTTP/1.1 and be forwarded over HTTP/2.
+    *request.version_mut() = Version::HTTP_2;
+    request.headers_mut().remove(HOST);
+    let ticket = request.extensions_mut().remove::<Arc<Ticket>>();
+    if !api.has_valid_token(request.headers()).await {
+        // The API words the rejection. All such calls share one budget.
+        return limits.send(api.bearer(), String::new(), request).await;
+    }
+    if ticket.is_some_and(|ticket| !ticket.authenticate()) {
+        return Err(Status::resource_exhausted("too many connections; close the unused ones"));
+    }
+    let token = token_id(request.headers()).unwrap_or_default();
+    let response = handlers.spawn(limits.send(api.bearer(), token, request));
+    AbortOnDropHandle::new(response).await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+fn token_id(headers: &HeaderMap) -> Option<String> {
+    let (_, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    Some(token.parse::<BearerToken>().ok()?.id().to_string())
+}
+
+/// Lets web applications on other origins use gRPC-Web (CORS). This is safe because these calls
+/// accept no cookie, only a token that the application must know.
+fn allow_any_origin(mut response: Response<Body>) -> Response<Body> {
+    for (name, value) in [
+        (ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
+        // The wildcard does not cover `authorization` (Fetch Standard, "CORS protocol").
+        (ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
+        (ACCESS_CONTROL_EXPOSE_HEADERS, "*"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

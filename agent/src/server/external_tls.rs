@@ -1,0 +1,182 @@
+//! Certificates of the ports for clients outside the cluster: the registry and the API.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use anyhow::Context as _;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use shoal_manager::ca::ClusterCa;
+use shoal_proto::v1::{ClusterState, RootCa};
+use shoal_rpc::accept::TlsSource;
+use shoal_rpc::client::pin_protocol;
+use tokio::net::TcpListener;
+use tokio_rustls::TlsAcceptor;
+
+use crate::cluster::role::{Role, RoleHandle};
+
+/// Interval at which certificates from the cluster CA are reissued.
+const REISSUE_INTERVAL: Duration = Duration::from_secs(3600);
+/// Validity period of a certificate issued by the cluster CA.
+const CERT_VALIDITY: Duration = Duration::from_secs(30 * 86_400);
+
+/// The service behind an external port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortKind {
+    Registry,
+    /// Accepts connections only while this node is a running manager.
+    Api,
+}
+
+/// Configuration of an external listener.
+#[derive(Debug, Clone)]
+pub(crate) struct ListenerConfig {
+    pub(crate) kind: PortKind,
+    pub(crate) listen: SocketAddr,
+    /// Certificate and key files, or `None` to use the cluster CA.
+    pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+    /// Subject alternative names for a certificate from the cluster CA.
+    pub(crate) names: Vec<String>,
+}
+
+impl ListenerConfig {
+    /// Binds the listener. Fails if the address is unavailable or the certificate is invalid.
+    pub(crate) async fn open(self, role: RoleHandle) -> anyhow::Result<(TcpListener, ExternalTls)> {
+        let (name, flag) = match self.kind {
+            PortKind::Registry => ("the registry", "--registry"),
+            PortKind::Api => ("the API", "--api-listen"),
+        };
+        let default = self.certificate.as_ref().map(|(certificate, key)| read(certificate, key));
+        let default = default.transpose().with_context(|| format!("{name} has no certificate"))?;
+        let listener = TcpListener::bind(self.listen).await.with_context(|| {
+            format!("{name} cannot listen on {}; choose another address with {flag}", self.listen)
+        })?;
+        let certificates = Certificates { default, pinned: BTreeMap::new() };
+        Ok((listener, ExternalTls { port: self, role, certificates, cached: None }))
+    }
+}
+
+/// An external port's TLS configuration, rebuilt for the first connection after its inputs change.
+/// If that fails, the previous certificate stays in use.
+pub(crate) struct ExternalTls {
+    port: ListenerConfig,
+    role: RoleHandle,
+    certificates: Certificates,
+    cached: Option<(Inputs, TlsAcceptor)>,
+}
+
+#[derive(PartialEq)]
+struct Inputs {
+    /// The root CA, the next root CA and whether the latter signs.
+    roots: Option<(Option<RootCa>, Option<RootCa>, bool)>,
+    /// Inode, size and change time of the operator's files.
+    files: Vec<(u64, u64, i64, i64)>,
+    /// Number of the current [`REISSUE_INTERVAL`].
+    period: u64,
+}
+
+impl ExternalTls {
+    fn inputs(&self, state: Option<&ClusterState>) -> Inputs {
+        let paths = self.port.certificate.iter().flat_map(|(certificate, key)| [certificate, key]);
+        let files = paths.filter_map(|path| path.metadata().ok());
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        Inputs {
+            roots: state.map(|it| (it.root.clone(), it.next_root.clone(), it.next_root_issues)),
+            files: files.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec())).collect(),
+            period: now.as_secs() / REISSUE_INTERVAL.as_secs(),
+        }
+    }
+
+    fn reload(&mut self, state: Option<&ClusterState>) -> anyhow::Result<()> {
+        let now = SystemTime::now();
+        if let Some(state) = state.filter(|_| self.port.kind == PortKind::Api) {
+            let current = ClusterCa::from_state(state)?.issue_api_cert(now)?;
+            self.certificates.pinned.clear();
+            for issued in state.former_api_certificates.iter().chain([&current]) {
+                let key = parse(issued.chain_pem.as_bytes(), issued.key_pem.as_bytes())?;
+                let pin = pin_protocol(key.cert.get(1).context("the chain has no root CA")?);
+                self.certificates.pinned.insert(pin, key);
+            }
+        }
+        self.certificates.default = Some(match &self.port.certificate {
+            Some((certificate, key)) => read(certificate, key)?,
+            None => {
+                let ca = ClusterCa::from_state(state.context(
+                    "only managers can issue certificates from the cluster CA; set \
+                     --registry-cert and --registry-key on this node",
+                )?)?;
+                let (chain, key) = ca.issue_server_cert(self.port.names.clone(), CERT_VALIDITY, now)?;
+                parse(chain.as_bytes(), key.as_bytes())?
+            }
+        });
+        Ok(())
+    }
+
+    fn acceptor(&self) -> TlsAcceptor {
+        let resolver = Arc::new(self.certificates.clone());
+        let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+        config.alpn_protocols = match self.port.kind {
+            PortKind::Registry => vec![b"http/1.1".to_vec()],
+            PortKind::Api => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+        };
+        Arc::new(config).into()
+    }
+}
+
+impl TlsSource for ExternalTls {
+    async fn current(&mut self) -> Option<TlsAcceptor> {
+        let cluster = match self.role.current().await {
+            Role::Manager(manager) => manager.store().cluster().cloned(),
+            Role::Worker | Role::Locked | Role::Unknown => None,
+        };
+        let state = cluster.as_ref().map(|cluster| &cluster.state);
+        if state.is_none() && self.port.kind == PortKind::Api {
+            return None;
+        }
+        let inputs = self.inputs(state);
+        if self.cached.as_ref().is_none_or(|(known, _)| *known != inputs) {
+            if let Err(error) = self.reload(state) {
+                let error = format!("{error:#}");
+                tracing::error!(error, address = %self.port.listen, "cannot load a TLS certificate");
+            }
+            self.cached = Some((inputs, self.acceptor()));
+        }
+        self.cached.as_ref().map(|(_, acceptor)| acceptor.clone())
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Certificates {
+    /// The certificate for clients that verify the host name.
+    default: Option<Arc<CertifiedKey>>,
+    /// Certificates for clients that pin a root CA, by [`pin_protocol`].
+    pinned: BTreeMap<Vec<u8>, Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let pinned = hello.alpn().into_iter().flatten().find_map(|entry| self.pinned.get(entry));
+        pinned.or(self.default.as_ref()).cloned()
+    }
+}
+
+fn read(certificate: &Path, key: &Path) -> anyhow::Result<Arc<CertifiedKey>> {
+    let text = |path: &Path| {
+        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
+    };
+    parse(&text(certificate)?, &text(key)?)
+        .with_context(|| format!("cannot use {} with {}", certificate.display(), key.display()))
+}
+
+fn parse(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
+    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>()?;
+    let provider = rustls::crypto::ring::default_provider();
+    Ok(Arc::new(CertifiedKey::from_der(chain, PrivateKeyDer::from_pem_slice(key)?, &provider)?))
+}
