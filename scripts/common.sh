@@ -37,6 +37,15 @@ need() {
         fail "cannot install these packages (see above): ${missing[*]}"
 }
 
+# Installs OpenSSH for the tests, which start their own servers in network namespaces.
+need_sshd() {
+    if ! [ -x /usr/sbin/sshd ]; then
+        say "creating /etc/ssh/sshd_not_to_be_run, so that installing sshd does not open port 22"
+        as_root install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
+    fi
+    need ssh openssh-client sshd openssh-server
+}
+
 # Checks the Rust toolchain, and installs a linker and a C compiler.
 need_to_build() {
     command -v cargo >/dev/null || fail "cargo not found: install Rust first, see https://rustup.rs"

@@ -5,6 +5,7 @@
 pub(crate) mod all_nodes;
 pub(crate) mod bool_flag;
 pub(crate) mod completion;
+pub(crate) mod connection;
 pub(crate) mod docker_config;
 pub(crate) mod help;
 pub(crate) mod lazy_args;

@@ -4,6 +4,8 @@ mod build;
 mod cluster;
 mod config;
 pub(crate) mod container;
+mod context;
+mod dial_stdio;
 mod events;
 mod image;
 mod info;
@@ -30,11 +32,12 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use crate::cli::connection::ConnectionArgs;
 use crate::cli::lazy_args::LazyArgs;
 use crate::cli::{
     bool_flag, completion, docker_config, help, lazy_args, man_pages, suggest, unsupported,
 };
-use crate::client::{self, Client, ReadConsistency};
+use crate::client::{Client, ReadConsistency};
 pub(crate) use crate::ui::listing::{ListArgs, Listing};
 use crate::ui::output;
 
@@ -53,7 +56,8 @@ const COMMON_COMMANDS: &str = "Examples:
 
 /// Deploy compose files and manage containers on one or more hosts.
 ///
-/// Connects to the agent on this host through its Unix socket.
+/// Connects to the agent on this host through its Unix socket, or to a remote cluster through SSH
+/// or its API port (see "ctl context").
 #[derive(Debug, Parser)]
 #[command(
     name = "ctl",
@@ -64,19 +68,8 @@ const COMMON_COMMANDS: &str = "Examples:
     before_help = COMMON_COMMANDS
 )]
 pub(crate) struct Cli {
-    /// Agent socket to connect to
-    #[arg(
-        long,
-        global = true,
-        env = "SHOAL_HOST",
-        default_value = "unix:///run/shoal/shoal.sock",
-        value_name = "URL"
-    )]
-    host: String,
-
-    /// Short form of --host; must precede the command
-    #[arg(short = 'H', value_name = "URL")]
-    socket: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
 
     /// Allow stale reads from this manager, even if it cannot reach the other managers
     #[arg(long, global = true)]
@@ -111,6 +104,11 @@ enum Command {
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Manage connections to remote clusters
+    #[command(subcommand)]
+    Context(context::Command),
+    #[command(hide = true)]
+    DialStdio(dial_stdio::DialStdio),
     /// Manage nodes
     #[command(subcommand)]
     Node(node::Command),
@@ -202,12 +200,7 @@ impl Cli {
         let command = docker_config::apply_defaults(command, &words);
         let read = command.try_get_matches_from(&words);
         let error = match read.and_then(|mut found| Self::from_arg_matches_mut(&mut found)) {
-            Ok(mut cli) => {
-                if let Some(host) = cli.socket.take() {
-                    cli.host = host;
-                }
-                return Ok(cli);
-            }
+            Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
         let render_help =
@@ -240,9 +233,13 @@ impl Command {
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     // These commands work without an agent.
     match &cli.command {
-        Command::Version(args) => return info::version(&cli.host, args).await,
+        Command::Version(args) => return info::version(&cli.connection, args).await,
+        Command::Context(command) => return context::run(command, &cli.connection),
+        Command::DialStdio(args) => return args.run().await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
-        Command::Complete(args) => return args.run(&cli.host).await.map(|()| ExitCode::SUCCESS),
+        Command::Complete(args) => {
+            return args.run(&cli.connection).await.map(|()| ExitCode::SUCCESS);
+        }
         Command::Manual(args) => return man_pages::manual(args).map(|()| ExitCode::SUCCESS),
         Command::Stack(stack::Command::Config(config)) => {
             return config.run().map(|()| ExitCode::SUCCESS);
@@ -253,10 +250,10 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Stack(command) => command.load()?,
         _ => None,
     };
-    let mut client = match client::connect(&cli.host, ReadConsistency { stale: cli.stale }).await {
+    let mut client = match cli.connection.connect(ReadConsistency { stale: cli.stale }).await {
         Ok(client) => client,
         Err(error) => {
-            output::print_error(&error.into());
+            output::print_error(&error);
             return Ok(ExitCode::from(cli.command.startup_exit_code()));
         }
     };
@@ -286,6 +283,8 @@ async fn dispatch(
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Version(_)
+        | Command::Context(_)
+        | Command::DialStdio(_)
         | Command::Completion(_)
         | Command::Complete(_)
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),
@@ -422,7 +421,10 @@ mod tests {
 
     #[test]
     fn accepts_docker_global_options() {
-        assert_eq!(read("ctl -D --log-level debug -H unix:///a ps").host, "unix:///a");
+        assert_eq!(
+            read("ctl -D --log-level debug -H unix:///a ps").connection.hosts(),
+            Some("unix:///a")
+        );
         for flag in ["-v", "-V", "--version"] {
             let shown = Cli::parse_args(["ctl", flag].map(OsString::from)).unwrap_err();
             assert_eq!(shown.kind(), ErrorKind::DisplayVersion, "{flag}");
@@ -446,10 +448,19 @@ mod tests {
     #[test]
     fn service_host_flag_does_not_set_socket() {
         let line = "ctl --host unix:///a service create --host db:10.0.0.1 web";
-        assert_eq!(Cli::try_parse_from(line.split(' ')).unwrap().host, "unix:///a");
+        assert_eq!(
+            Cli::try_parse_from(line.split(' ')).unwrap().connection.hosts(),
+            Some("unix:///a")
+        );
         let line = "ctl service create --socket unix:///b web";
-        assert_eq!(Cli::try_parse_from(line.split(' ')).unwrap().host, "unix:///b");
+        assert_eq!(
+            Cli::try_parse_from(line.split(' ')).unwrap().connection.hosts(),
+            Some("unix:///b")
+        );
         let line = "ctl service ls --host unix:///c";
-        assert_eq!(Cli::try_parse_from(line.split(' ')).unwrap().host, "unix:///c");
+        assert_eq!(
+            Cli::try_parse_from(line.split(' ')).unwrap().connection.hosts(),
+            Some("unix:///c")
+        );
     }
 }

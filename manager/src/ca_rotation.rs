@@ -21,7 +21,10 @@ const MAX_FORMER_API_CERTIFICATES: usize = 16;
 
 /// Stores an API certificate from the root CA that is about to be replaced, for the clients whose
 /// tokens pin that root.
-pub(crate) fn keep_api_certificate(state: &mut ClusterState, now: SystemTime) -> Result<(), CaError> {
+pub(crate) fn keep_api_certificate(
+    state: &mut ClusterState,
+    now: SystemTime,
+) -> Result<(), CaError> {
     let certificate = ClusterCa::from_state(state)?.issue_api_cert(now)?;
     let former = &mut state.former_api_certificates;
     former.push(certificate);

@@ -25,6 +25,18 @@ pub struct Output {
     pub stderr: String,
 }
 
+impl Output {
+    /// Runs `command` to completion, without input.
+    pub fn of(command: &mut Command) -> Self {
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        Self {
+            code: output.status.code().unwrap_or(-1),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+}
+
 /// An agent under test. Dropping it kills its containers and removes its directories.
 pub struct Agent {
     pub host: Host,
@@ -258,19 +270,9 @@ impl Agent {
             Some(_) => self.on_node(binary("ctl").to_str().unwrap()),
             None => Command::new(binary("ctl")),
         };
-        let output = command
-            .args(["--host", &socket])
-            .args(args)
-            // Use per-agent registry credentials, never those of the user running the tests.
-            .env("DOCKER_CONFIG", self.docker_config())
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        Output {
-            code: output.status.code().unwrap_or(-1),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+        // Use per-agent registry credentials, never those of the user running the tests.
+        command.env("DOCKER_CONFIG", self.docker_config());
+        Output::of(command.args(["--host", &socket]).args(args))
     }
 
     /// Runs `ctl`, asserts that it succeeds and returns its stdout.

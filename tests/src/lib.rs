@@ -4,6 +4,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // tests
 
 mod agent;
+mod api_port;
 pub mod bench_stats;
 pub mod builder;
 mod busybox;
@@ -13,6 +14,7 @@ pub mod connectivity;
 mod disk;
 mod host;
 mod host_mount;
+mod laptop;
 pub mod linearizability;
 pub mod linearizability_client;
 mod managers;
@@ -20,18 +22,22 @@ mod private_files;
 mod registry;
 pub mod sim;
 mod socket_relay;
+mod sshd;
 pub mod traffic_generator;
 mod wait;
 
 pub use agent::{Agent, Output, firewall};
+pub use api_port::API_FLAGS;
 pub use busybox::busybox_root;
 pub use cdi::CdiFile;
 pub use disk::Disk;
 pub use host::{BackgroundProcess, Host, Switch};
 pub use host_mount::MountGuard;
+pub use laptop::Laptop;
 pub use managers::{ListedNode, TestCluster};
 pub use registry::Registry;
 pub use socket_relay::Relay;
+pub use sshd::Sshd;
 pub use wait::{timeout_multiplier, until};
 
 use std::path::PathBuf;

@@ -40,8 +40,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use error::BuildError;
 pub use run::{
-    Command, CommandError, CommandMount, SshAgent, SshRequest, MountSource, NetworkMode, Output, Runner,
-    Running,
+    Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
+    SshAgent, SshRequest,
 };
 pub use source::context::Context;
 pub use source::context_sync::RemoteContext;

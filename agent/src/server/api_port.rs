@@ -86,7 +86,11 @@ async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispa
     }
 }
 
-async fn serve_connection(stream: TlsStream<TcpStream>, ticket: Arc<Ticket>, dispatcher: Dispatcher) {
+async fn serve_connection(
+    stream: TlsStream<TcpStream>,
+    ticket: Arc<Ticket>,
+    dispatcher: Dispatcher,
+) {
     if let Err(error) = detect_stalls(stream.get_ref().0) {
         return tracing::warn!(%error, "cannot set the timeouts of an API connection");
     }

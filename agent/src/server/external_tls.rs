@@ -112,7 +112,8 @@ impl ExternalTls {
                     "only managers can issue certificates from the cluster CA; set \
                      --registry-cert and --registry-key on this node",
                 )?)?;
-                let (chain, key) = ca.issue_server_cert(self.port.names.clone(), CERT_VALIDITY, now)?;
+                let (chain, key) =
+                    ca.issue_server_cert(self.port.names.clone(), CERT_VALIDITY, now)?;
                 parse(chain.as_bytes(), key.as_bytes())?
             }
         });

@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
-use super::idle_timeout::TrackedStream;
 use super::external_tls::ExternalTls;
+use super::idle_timeout::TrackedStream;
 use crate::distribution::registry::{Caller, Registry};
 
 /// Maximum number of concurrent connections.

@@ -16,7 +16,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 
 use crate::{DeployError, ProjectSource};
-pub use job::{SshSocket, BuildContext, Job, jobs};
+pub use job::{BuildContext, Job, SshSocket, jobs};
 pub use schedule::{BuildError, ProgressSender, run};
 
 /// The policy for building images during a deploy.

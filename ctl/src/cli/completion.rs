@@ -12,7 +12,8 @@ use shoal_proto::v1::{
     ListVolumesRequest,
 };
 
-use crate::client::{self, Client, ReadConsistency};
+use crate::cli::connection::ConnectionArgs;
+use crate::client::{Client, ReadConsistency};
 use crate::command::Cli;
 use crate::ui::output;
 pub(crate) use scripts::Completion;
@@ -47,19 +48,21 @@ enum Candidates {
 
 impl Complete {
     /// Prints one completion per line, or nothing if the shell should complete file names.
-    pub(crate) async fn run(&self, host: &str) -> anyhow::Result<()> {
+    pub(crate) async fn run(&self, connection: &ConnectionArgs) -> anyhow::Result<()> {
         let last = self.words.last().map(String::as_str).unwrap_or_default();
         let (typed, option) = split_inline_value(&self.words);
         let mut words = match candidates(&Cli::command(), &typed) {
             Candidates::Words(words) => words,
-            Candidates::Names(kind) => tokio::time::timeout(LOOKUP_TIMEOUT, names(host, &kind))
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .into_iter()
-                .flatten()
-                .filter(|name| is_shell_safe(name))
-                .collect(),
+            Candidates::Names(kind) => {
+                tokio::time::timeout(LOOKUP_TIMEOUT, names(connection, &kind))
+                    .await
+                    .ok()
+                    .and_then(Result::ok)
+                    .into_iter()
+                    .flatten()
+                    .filter(|name| is_shell_safe(name))
+                    .collect()
+            }
             Candidates::Files => Vec::new(),
         };
         words.iter_mut().for_each(|word| word.insert_str(0, &option));
@@ -179,9 +182,8 @@ fn value(arg: &Arg, name: &str) -> Candidates {
     match kind {
         "FILTER" => Candidates::Words(keys(arg)),
         "NETWORK" if !arg.is_positional() => Candidates::Names(NETWORK_MODE.to_owned()),
-        "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
-            Candidates::Names(kind.to_owned())
-        }
+        "CONTAINER" | "CONTEXT" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE"
+        | "NAME" => Candidates::Names(kind.to_owned()),
         "VOLUMES-FROM" | "LINK" => Candidates::Names("CONTAINER".to_owned()),
         "SERVICE=REPLICA" => Candidates::Names(SERVICE_SCALE.to_owned()),
         "LIKE" => Candidates::Names("SERVICE".to_owned()),
@@ -196,8 +198,11 @@ fn keys(arg: &Arg) -> Vec<String> {
     words.map(|(key, _)| format!("{key}=")).collect()
 }
 
-async fn names(host: &str, kind: &str) -> anyhow::Result<Vec<String>> {
-    let mut client = client::connect(host, ReadConsistency { stale: true }).await?;
+async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<String>> {
+    if kind == "CONTEXT" {
+        return crate::host::contexts::names();
+    }
+    let mut client = connection.target()?.connect(ReadConsistency { stale: true }).await?;
     // Ignore errors: a worker can list only its local objects.
     let mut known = async |kind: &str| list_names(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {

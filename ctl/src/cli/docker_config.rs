@@ -59,7 +59,7 @@ pub(crate) fn config_dir(words: &[OsString]) -> Option<PathBuf> {
     while let Some(word) = words.next() {
         match word.to_str()? {
             "--config" => return words.next().map(PathBuf::from),
-            "-H" | "--host" | "-l" | "--log-level" => drop(words.next()),
+            "-H" | "--host" | "-c" | "--context" | "-l" | "--log-level" => drop(words.next()),
             option if option.starts_with('-') => {
                 if let Some(dir) = option.strip_prefix("--config=") {
                     return Some(dir.into());

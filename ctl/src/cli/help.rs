@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Cluster Commands", &["cluster", "config", "node", "registry", "secret", "service"]),
     (
         "Management Commands",
-        &["builder", "container", "image", "manifest", "network", "system", "volume"],
+        &["builder", "container", "context", "image", "manifest", "network", "system", "volume"],
     ),
     (
         "Container Commands",

@@ -98,6 +98,11 @@ const OPTIONS: &[Unsupported] = &[
         ],
         "volumes are local to a node; use --opt to mount shared storage",
     ),
+    Unsupported(
+        "context create",
+        &["--docker", "--from"],
+        "pass the URLs of the managers as arguments",
+    ),
 ];
 const CHECKPOINT: &str = "containers cannot be checkpointed";
 
@@ -106,7 +111,11 @@ const COMMANDS: &[Unsupported] = &[
     Unsupported("", &["buildx"], "use \"ctl build\", which supports multi-platform builds"),
     Unsupported("", &["checkpoint"], CHECKPOINT),
     Unsupported("", &["compose", "up"], "use \"ctl stack deploy\" to run compose files"),
-    Unsupported("", &["context"], "use --host or SHOAL_HOST to select an agent"),
+    Unsupported(
+        "context",
+        &["export", "import", "inspect", "update"],
+        "each context is a file in ~/.config/shoal/contexts that you can read, edit and copy",
+    ),
     Unsupported("", &["plugin"], "there is no plugin system"),
     Unsupported("", &["search"], "search Docker Hub at https://hub.docker.com/search"),
     Unsupported(

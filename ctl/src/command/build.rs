@@ -10,9 +10,9 @@ pub(super) mod options;
 mod pack;
 pub(super) mod progress;
 mod request;
-mod ssh_forwarding;
 pub(super) mod run;
 pub(super) mod secret;
+mod ssh_forwarding;
 
 use std::process::ExitCode;
 

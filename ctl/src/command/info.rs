@@ -12,7 +12,8 @@ use shoal_proto::v1::{
 };
 
 use super::inspect::{FormatArgs, Inspected};
-use crate::client::{self, Client, ReadConsistency};
+use crate::cli::connection::ConnectionArgs;
+use crate::client::{Client, ReadConsistency};
 use crate::ui::output;
 
 /// Show the versions of ctl and of the agent.
@@ -22,12 +23,15 @@ pub(crate) struct Version {
     output_format: FormatArgs,
 }
 
-pub(super) async fn version(host: &str, args: &Version) -> anyhow::Result<ExitCode> {
+pub(super) async fn version(
+    connection: &ConnectionArgs,
+    args: &Version,
+) -> anyhow::Result<ExitCode> {
     let own = env!("CARGO_PKG_VERSION");
     if args.output_format.is_default() {
         output::line(format!("ctl:   {own}"))?;
     }
-    let mut client = client::connect(host, ReadConsistency { stale: true }).await?;
+    let mut client = connection.connect(ReadConsistency { stale: true }).await?;
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
     if args.output_format.is_default() {
         output::line(format!("agent: {}", info.version))?;

@@ -1,8 +1,13 @@
 //! Clients of the user API, and the transports that connect them to an agent.
 
 mod connect;
+mod connection;
+mod error;
+mod failover;
+mod host;
 mod paging;
 mod ssh;
+mod tls;
 mod transport;
 
 use shoal_proto::v1::builds_client::BuildsClient;
@@ -16,9 +21,14 @@ use shoal_proto::v1::stacks_client::StacksClient;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use tonic::{Request, Status};
 
-pub use self::connect::{ConnectError, connect};
+pub use self::connect::{Target, connect};
+pub use self::connection::open_socket;
+pub use self::error::ConnectError;
+pub use self::failover::FailoverHook;
+pub use self::host::{DEFAULT_HOST, Host};
 pub use self::paging::PagedRequest;
 pub use self::ssh::{InvalidSshUrl, SshTarget};
+pub use self::tls::{API_SERVER_NAME, pin_protocol};
 pub use self::transport::Transport;
 
 /// Metadata key that selects, by name or ID, the node that serves a per-node call.
@@ -31,8 +41,10 @@ pub const MAX_MESSAGE: usize = 256 << 20;
 pub struct Client {
     transport: Transport,
     /// Whether calls are served by anything but the agent behind a local Unix socket. Such a node
-    /// shares neither files nor processes with this client, and may be untrusted.
+    /// shares neither files nor processes with this client.
     pub is_remote: bool,
+    /// Whether the connected agent proxies per-node calls to another node, which may be untrusted.
+    pub is_proxied: bool,
     /// Cluster-wide objects: nodes, stacks, services and networks.
     pub control: ControlClient<Transport>,
     /// Unlocks a locked manager.
@@ -64,6 +76,7 @@ impl Client {
         }
         Self {
             is_remote: true,
+            is_proxied: false,
             control: client!(ControlClient),
             lock: client!(LockClient),
             stacks: client!(StacksClient),
@@ -98,7 +111,7 @@ impl Client {
     /// name or ID. The connected agent, which must be a manager, proxies the calls.
     #[must_use]
     pub fn for_node(&self, node: &str) -> Self {
-        Self::new(self.transport.with_metadata(TARGET_NODE_KEY, node))
+        Self { is_proxied: true, ..Self::new(self.transport.with_metadata(TARGET_NODE_KEY, node)) }
     }
 }
 

@@ -69,6 +69,13 @@ pub struct Method {
 }
 
 impl Method {
+    /// Returns whether a client may repeat a call whose outcome is unknown. Viewers can change
+    /// nothing. Local methods are excluded, because reflection has a request stream.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        self.role == UserRole::Viewer && self.route != Route::Local
+    }
+
     /// Returns the entry for a gRPC path, `/package.Service/Method`.
     ///
     /// # Errors

@@ -22,10 +22,10 @@ use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
 use shoal_image::build::{SshAgent, SshRequest};
 use shoal_proto::v1::SshAgentData;
-use tokio::sync::oneshot;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 

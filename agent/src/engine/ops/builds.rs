@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, SshAgent, SshRequest, RemoteContext};
+use shoal_image::build::{self, BuildError, Context, RemoteContext, SshAgent, SshRequest};
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
@@ -172,7 +172,7 @@ impl BuildOps {
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
         let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
-let (request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
+        let (request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
@@ -192,7 +192,8 @@ let (request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
                 }
             };
             let work = async {
-                let _receive = AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads, ssh.clone())));
+                let _receive =
+                    AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads, ssh.clone())));
                 builder.build(runner, request, progress).await
             };
             let built = tokio::select! {

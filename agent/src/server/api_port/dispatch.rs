@@ -38,7 +38,10 @@ impl Dispatcher {
         let api = Transport::from_fn(move |request| {
             call(api.clone(), limits.clone(), handlers.clone(), request)
         });
-        Self { dashboard: shoal_dashboard::router(api.clone(), shoal_dashboard::Access::Token), api }
+        Self {
+            dashboard: shoal_dashboard::router(api.clone(), shoal_dashboard::Access::Token),
+            api,
+        }
     }
 
     /// Serves a request of the connection that holds `ticket`.
@@ -50,7 +53,8 @@ impl Dispatcher {
         ticket.count_request();
         request.extensions_mut().insert(ticket);
         let path = request.uri().path();
-        let is_preflight = request.method() == http::Method::OPTIONS && Method::lookup(path).is_ok();
+        let is_preflight =
+            request.method() == http::Method::OPTIONS && Method::lookup(path).is_ok();
         let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
         let is_grpc = content_type.is_some_and(|text| text.starts_with(b"application/grpc"))
             && !path.starts_with("/api/");

@@ -16,8 +16,8 @@ use tonic::{Code, Status};
 use super::context::{Contexts, Source};
 use super::export::Sink;
 use super::pack;
-use super::ssh_forwarding::SshAgents;
 use super::run::{Destination, Job};
+use super::ssh_forwarding::SshAgents;
 
 /// Capacity of the request channel, in messages.
 const CHANNEL_CAPACITY: usize = 8;
@@ -40,9 +40,16 @@ pub(super) async fn run_build(
     let mut ssh = SshAgents::open(&job.ssh)?;
     spec.ssh = job.ssh.into_keys().map(|id| BuildSsh { id }).collect();
     // A streamed archive cannot be replayed, so upload all contexts on the first attempt.
-    let mut upload = client.is_remote || job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
+    let mut upload = client.is_remote
+        || job.contexts.values().any(|source| matches!(source, Source::Archive(_)));
     let done = loop {
-        let attempt = Attempt { builds: &mut client.builds, ssh: &mut ssh, spec: &spec, contexts: &job.contexts, upload };
+        let attempt = Attempt {
+            builds: &mut client.builds,
+            ssh: &mut ssh,
+            spec: &spec,
+            contexts: &job.contexts,
+            upload,
+        };
         match attempt.run(&mut sink, &events, number).await? {
             Some(done) => break done,
             None => upload = true,

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, bail};
 use rustix::fs::FileType;
+use shoal_deploy::build::SshSocket;
 use shoal_files::kind;
 use shoal_proto::v1::BuildSecret;
-use shoal_deploy::build::SshSocket;
 
 use crate::command::container::mount::fields;
 use crate::host::untrusted_path::{ResolveMode, UntrustedDirs};

@@ -30,7 +30,10 @@ impl SshAgents {
             let found = UntrustedDirs::default().resolve(&socket.path, ResolveMode::NoFollow);
             let found = found.with_context(|| format!("ssh {id}: cannot open the socket"))?;
             let identity = found.identity();
-            ensure!(identity == Some(socket.identity), "ssh {id}: the socket was removed or replaced");
+            ensure!(
+                identity == Some(socket.identity),
+                "ssh {id}: the socket was removed or replaced"
+            );
             agents.sockets.insert(id.clone(), found);
         }
         Ok(agents)

@@ -49,13 +49,13 @@ pub(super) async fn create(
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
     // Do not send the user's proxy settings or credentials to a node that the user did not choose.
-    let is_local = !client.is_remote;
-    if is_local {
+    let is_trusted = !client.is_proxied;
+    if is_trusted {
         add_proxies(&mut spec.env, credentials::proxies());
     }
     others.apply(&mut client.containers, spec).await?;
     let image =
-        config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_local && pull != "never");
+        config.spec.as_ref().map(|spec| &spec.image).filter(|_| is_trusted && pull != "never");
     let registry_auth = image.and_then(|image| credentials::for_image(image));
     let request =
         CreateContainerRequest { config: Some(config.clone()), pull, registry_auth, platform };

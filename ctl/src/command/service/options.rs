@@ -71,7 +71,7 @@ pub(super) struct Options {
     /// Do not query the registry to resolve the image digest; each node resolves the tag itself
     #[arg(long)]
     no_resolve_image: bool,
-    /// Agent socket to connect to (--host in other commands)
+    /// Agent to connect to (--host in other commands)
     // Reusing the global option's ID overrides it and frees `--host` for /etc/hosts entries.
     #[arg(id = "host", long = "socket", value_name = "URL")]
     socket: Option<String>,

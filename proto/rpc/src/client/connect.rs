@@ -1,74 +1,81 @@
-//! Connects to an agent.
+//! Connects a [`Client`] to a cluster.
 
-use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use shoal_proto::MAX_HEADER_BYTES;
-use tokio::net::UnixStream;
-use tonic::Status;
-use tonic::transport::Endpoint;
-use tower::ServiceExt as _;
+use http::HeaderValue;
 
-use super::{Client, ReadConsistency, Transport};
+use super::connection::TlsAuth;
+use super::failover::{Failover, FailoverHook};
+use super::{Client, ConnectError, Host, ReadConsistency, Transport, tls};
+use crate::auth::BearerToken;
 
-/// Failure to connect to an agent.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// The host is not a `unix://` URL.
-    #[error("invalid host {host:?}: expected a Unix socket such as unix:///run/shoal/shoal.sock")]
-    InvalidHost {
-        /// The host as given.
-        host: String,
-    },
-    /// No process listens on the socket.
-    #[error(
-        "cannot connect to the agent at {host}; is it running? start it with \"agent\" as root, \
-         or \"systemctl start shoal\""
-    )]
-    NotRunning {
-        /// The socket's URL.
-        host: String,
-    },
-    /// The user may not open the socket.
-    #[error(
-        "permission denied while connecting to {host}; run as root or join the socket's group \
-         (agent --group)"
-    )]
-    PermissionDenied {
-        /// The socket's URL.
-        host: String,
-    },
-    /// Connecting failed for another reason.
-    #[error("cannot connect to {host}")]
-    Io {
-        /// The socket's URL.
-        host: String,
-        /// The error from `connect(2)`.
-        source: std::io::Error,
-    },
-    /// The HTTP/2 connection could not be established.
-    #[error(transparent)]
-    Transport(#[from] tonic::transport::Error),
+/// The addresses of a cluster and the credentials for it.
+#[derive(Clone, Default)]
+pub struct Target {
+    /// Comma-separated URLs of agents, in order of preference. See [`Host`].
+    pub hosts: String,
+    /// API token for `https://` hosts.
+    pub token: Option<String>,
+    /// PEM file with the CAs to trust instead of the cluster CA that the token pins.
+    pub ca_file: Option<PathBuf>,
 }
 
-/// Connects to the agent at `host`, a `unix://` URL.
+impl Target {
+    /// Checks the URLs and credentials without connecting.
+    ///
+    /// # Errors
+    /// Fails if a URL, the token or the CA file is missing or invalid.
+    pub fn validate(&self) -> Result<(), ConnectError> {
+        self.parse().map(drop)
+    }
+
+    /// Connects to the first reachable host. The client reconnects and fails over as needed.
+    ///
+    /// # Errors
+    /// Fails if the target is invalid or no host can be reached.
+    pub async fn connect(&self, freshness: ReadConsistency) -> Result<Client, ConnectError> {
+        self.connect_with(freshness, |_, _| {}).await
+    }
+
+    /// Connects like [`Self::connect`], and reports each failover to `hook`.
+    ///
+    /// # Errors
+    /// Fails if the target is invalid or no host can be reached.
+    pub async fn connect_with(
+        &self,
+        freshness: ReadConsistency,
+        hook: FailoverHook,
+    ) -> Result<Client, ConnectError> {
+        let (hosts, auth) = self.parse()?;
+        let failover = Arc::new(Failover::connect(hosts, auth, hook).await?);
+        let is_remote = !failover.is_local();
+        let transport = Transport::from_fn(move |request| {
+            let failover = Arc::clone(&failover);
+            async move { failover.send(request).await }
+        });
+        Ok(Client { is_remote, ..Client::new(freshness.apply(transport)) })
+    }
+
+    fn parse(&self) -> Result<(Vec<Host>, Option<TlsAuth>), ConnectError> {
+        let hosts = Host::parse_list(&self.hosts)?;
+        if !hosts.iter().any(|host| matches!(host, Host::Https(_))) {
+            return Ok((hosts, None));
+        }
+        let text = self.token.as_deref().ok_or(ConnectError::MissingToken)?.trim();
+        let token: BearerToken = text.parse().map_err(|_| ConnectError::InvalidToken)?;
+        let authorization = HeaderValue::try_from(format!("Bearer {text}"));
+        let mut authorization = authorization.map_err(|_| ConnectError::InvalidToken)?;
+        authorization.set_sensitive(true);
+        let connector = tls::connector(token.ca_digest(), self.ca_file.as_deref())?;
+        Ok((hosts, Some(TlsAuth { connector, authorization })))
+    }
+}
+
+/// Connects to the agent at `host`, a `unix://` or `ssh://` URL.
 ///
 /// # Errors
-/// Fails if `host` is not a Unix socket URL or the socket cannot be reached.
-pub async fn connect(url: &str, freshness: ReadConsistency) -> Result<Client, ConnectError> {
-    let host = url.to_owned();
-    let Some(path) = url.strip_prefix("unix://") else {
-        return Err(ConnectError::InvalidHost { host });
-    };
-    UnixStream::connect(path).await.map_err(|source| match source.kind() {
-        ErrorKind::NotFound | ErrorKind::ConnectionRefused => ConnectError::NotRunning { host },
-        ErrorKind::PermissionDenied => ConnectError::PermissionDenied { host },
-        _ => ConnectError::Io { host, source },
-    })?;
-    let endpoint = Endpoint::from_shared(url.to_owned())?;
-    let channel = endpoint.http2_max_header_list_size(MAX_HEADER_BYTES).connect().await?;
-    let transport = Transport::from_fn(move |request| {
-        let response = channel.clone().oneshot(request);
-        async move { response.await.map_err(|error| Status::from_error(error.into())) }
-    });
-    Ok(Client { is_remote: false, ..Client::new(freshness.apply(transport)) })
+/// Fails if `host` is invalid or cannot be reached.
+pub async fn connect(host: &str, freshness: ReadConsistency) -> Result<Client, ConnectError> {
+    Target { hosts: host.to_owned(), ..Target::default() }.connect(freshness).await
 }

@@ -49,8 +49,7 @@ impl<K: Ord> ConcurrencyLimiter<K> {
 /// flow-control window (RFC 9113, section 5.2).
 pub fn with_permit<T: Send + Sync + 'static>(body: Body, permit: T) -> Body {
     let permit = Arc::new(permit);
-    let attach_permit =
-        move |bytes| bytes_with_permit(bytes, Arc::clone(&permit));
+    let attach_permit = move |bytes| bytes_with_permit(bytes, Arc::clone(&permit));
     Body::new(body.map_frame(move |frame| frame.map_data(&attach_permit)))
 }
 

@@ -49,7 +49,9 @@ pub(super) fn buildkit_event(build: &str, event: &Progress, now: &Timestamp) -> 
                 "range": [{"start": position, "end": position}],
             }]})
         }
-        Progress::Archive(_) | Progress::CachedFiles(_) | Progress::Ssh(_) | Progress::Done(_) => return None,
+        Progress::Archive(_) | Progress::CachedFiles(_) | Progress::Ssh(_) | Progress::Done(_) => {
+            return None;
+        }
     })
 }
 

@@ -21,7 +21,8 @@ pub(super) fn lines(
         Progress::Log(log) => steps.log(build, log),
         Progress::Warning(_)
         | Progress::Archive(_)
-        | Progress::CachedFiles(_) | Progress::Ssh(_)
+        | Progress::CachedFiles(_)
+        | Progress::Ssh(_)
         | Progress::Done(_) => {
             return Vec::new();
         }
