@@ -11,6 +11,7 @@ mod hook;
 mod host_config;
 mod image;
 mod ineffective;
+mod ingress;
 mod limits;
 mod mode;
 mod namespace;
@@ -105,6 +106,7 @@ pub(crate) fn read(
     spec.schedule = schedule::read(&mut section, log);
     // The Compose Specification has no such attributes, so they are `x-` extensions.
     spec.sticky = section.flag("x-shoal-sticky").unwrap_or(false);
+    spec.routes = ingress::read(names, &mut section, log);
     task.fenced = section.flag("x-shoal-fencing").unwrap_or(false);
     if let Some(deploy) = deploy {
         deploy::read(names, deploy, &mut spec, &mut task, log);

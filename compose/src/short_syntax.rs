@@ -3,6 +3,7 @@
 
 mod extra_hosts;
 mod port;
+mod route;
 mod top_level;
 mod volume;
 
@@ -11,6 +12,7 @@ use crate::syntax_tree::{Key, Map, Node, Value};
 
 pub(crate) use extra_hosts::hosts;
 pub(crate) use port::{PortError, address, port_key, ports, protocol, range};
+pub(crate) use route::{route_key, routes};
 pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;
 

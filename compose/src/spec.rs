@@ -3,6 +3,7 @@
 
 mod build;
 mod deploy;
+mod ingress;
 mod service;
 mod top_level;
 
@@ -159,6 +160,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-disposable", "a volume at the top level or a bind mount"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
+    ("x-shoal-ingress", "the service itself"),
     ("x-shoal-live", "a bind mount"),
     ("x-shoal-max-concurrent", "deploy"),
     ("x-shoal-on-unhealthy", "the service itself"),

@@ -70,6 +70,10 @@ impl Stack {
         let mut node = Some(&self.project.root);
         let (mut path, mut found) = (String::new(), None);
         for name in place.split('/') {
+            if let Some(item) = name.parse().ok().and_then(|at: usize| node?.as_list().get(at)) {
+                (node, found) = (Some(item), Some(item.location));
+                continue;
+            }
             let Some((key, below)) = node.and_then(Node::as_map).and_then(|all| {
                 all.get_key_value(name).filter(|(key, _)| key.location != SourceLocation::default())
             }) else {

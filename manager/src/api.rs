@@ -7,6 +7,7 @@ mod control;
 mod error;
 mod events;
 mod info;
+mod ingress;
 mod lists;
 mod logs;
 mod networks;

@@ -105,6 +105,11 @@ impl Dispatcher {
         Self { shared: Arc::new(shared) }
     }
 
+    /// Waits until all ready nodes have applied commit `version`.
+    pub(crate) async fn applied_by_all(&self, version: u64) {
+        self.shared.feed.all_acked(version).await;
+    }
+
     /// Marks nodes down when their heartbeats time out. Each node first gets a full timeout, plus
     /// `extra_grace` after a cluster recovery, to connect to this leader. Never returns; drop the
     /// future when leadership is lost.

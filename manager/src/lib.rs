@@ -7,6 +7,7 @@ pub mod backup;
 mod bootstrap;
 pub mod ca;
 mod ca_rotation;
+mod certificates;
 mod dispatcher;
 mod join;
 pub mod keys;

@@ -2,6 +2,7 @@
 
 use super::build::BUILD;
 use super::deploy::{DEPLOY, DEVICE_REQUESTS};
+use super::ingress::ROUTES;
 use super::{
     Attribute, Kind, LABELS, MergeKey, NON_EMPTY_SET, OPTIONS, SET, STRINGS, VARIABLES, attr,
     print_always, print_if_false, print_if_set, required, required_with_hint,
@@ -131,6 +132,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     attr("volumes_from", STRINGS),
     attr("working_dir", Kind::Text),
     attr("x-shoal-fencing", Kind::Bool),
+    attr("x-shoal-ingress", ROUTES),
     attr("x-shoal-on-unhealthy", Kind::Choice(&["report", "restart"])),
     print_if_set("x-shoal-schedule", Kind::Named("cron", &Kind::Record(SCHEDULE))),
     attr("x-shoal-sticky", Kind::Bool),

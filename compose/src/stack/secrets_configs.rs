@@ -79,10 +79,12 @@ pub(super) fn retain_used(
     volumes: &[StackVolume],
     log: &mut Log,
 ) -> (Vec<StackPayload>, Vec<PayloadFile>) {
+    let routes = services.iter().flat_map(|service| &service.spec).flat_map(|spec| &spec.routes);
     let used: BTreeSet<(PayloadKind, &str)> = services
         .iter()
         .flat_map(|service| service.spec.iter().flat_map(|spec| &spec.task))
         .flat_map(|task| task.container.iter().flat_map(|container| &container.payloads))
+        .chain(routes.flat_map(|route| route.secrets()))
         .map(|reference| (reference.kind(), reference.payload_id.as_str()))
         .collect();
     let for_backups: BTreeSet<(PayloadKind, &String)> = volumes

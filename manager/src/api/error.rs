@@ -57,6 +57,8 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::Revision { .. } => Status::not_found(message),
         DeployError::Removing { .. }
         | DeployError::ServiceRemoving { .. }
+        | DeployError::Route { .. }
+        | DeployError::IngressPort { .. }
         | DeployError::HiddenFiles { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }

@@ -39,6 +39,7 @@ services! {
     audit_server::AuditServer,
     configs_server::ConfigsServer,
     control_server::ControlServer,
+    ingress_server::IngressServer,
     stacks_server::StacksServer,
     secrets_server::SecretsServer,
     tokens_server::TokensServer,

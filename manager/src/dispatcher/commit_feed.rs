@@ -8,6 +8,7 @@ use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
 use shoal_core::dispatch::session::{AckedVersions, Session};
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
+use shoal_proto::v1::NodeState;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
@@ -102,6 +103,20 @@ impl Feed {
     /// Records that the agent has applied all messages up to `sequence`.
     pub(super) fn acknowledged(&self, node: NodeId, sequence: u64) {
         self.change(|acked| acked.acknowledged(node, sequence));
+    }
+
+    /// Waits until all ready nodes have a session and have applied commit `version`. After an
+    /// election, nodes need a moment to connect to the new leader.
+    pub(super) async fn all_acked(&self, version: u64) {
+        let mut moved = self.moved.subscribe();
+        let is_applied = || {
+            let state = self.lock();
+            let mut ready =
+                state.store.nodes().filter(|node| node.status.state() == NodeState::Ready);
+            state.acked.all_acked(version)
+                && ready.all(|node| state.listeners.contains_key(&node.id))
+        };
+        while !is_applied() && moved.changed().await.is_ok() {}
     }
 
     /// Updates the acknowledgment state and wakes waiters if the slowest nodes changed.

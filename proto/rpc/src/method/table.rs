@@ -17,6 +17,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Control", CONTROL),
     ("shoal.v1.Dispatcher", DISPATCHER),
     ("shoal.v1.Images", IMAGES),
+    ("shoal.v1.Ingress", INGRESS),
     ("shoal.v1.Lock", LOCK),
     ("shoal.v1.NodeCa", NODE_CA),
     ("shoal.v1.Projects", PROJECTS),
@@ -166,6 +167,14 @@ const IMAGES: &[Method] = &[
     rpc("SaveImages", Operator, Node),
     rpc("LoadImages", Operator, Node),
     rpc("VerifyImages", Operator, Node).cancel_on_disconnect(),
+];
+
+const INGRESS: &[Method] = &[
+    rpc("ListRoutes", Operator, Manager).viewer(),
+    rpc("GetIngress", Operator, Manager).viewer(),
+    rpc("UpdateIngress", Operator, Leader),
+    rpc("ShareHost", Operator, Leader),
+    rpc("RenewHost", Operator, Leader),
 ];
 
 const LOCK: &[Method] = &[rpc("Unlock", LocalOperator, Local)];

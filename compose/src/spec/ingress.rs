@@ -1,0 +1,33 @@
+//! Schema of `x-shoal-ingress`.
+
+use super::{Attribute, Kind, MergeKey, OPTIONS, STRINGS, attr, print_if_set, required};
+use crate::short_syntax;
+
+pub(super) const ROUTES: Kind = Kind::Short(
+    short_syntax::routes,
+    &Kind::List(&Kind::Record(ROUTE), MergeKey::By(short_syntax::route_key)),
+);
+
+const ROUTE: &[Attribute] = &[
+    attr("access_log", Kind::Bool),
+    attr("allow", STRINGS),
+    // An empty name, as from an unset variable, must not turn authentication off.
+    print_if_set("basic_auth", Kind::Content),
+    print_if_set("drain_timeout", Kind::Duration),
+    attr("headers", OPTIONS),
+    print_if_set("hold_timeout", Kind::Duration),
+    required("host", Kind::Text),
+    attr("http2", Kind::Bool),
+    print_if_set("idle_timeout", Kind::Duration),
+    print_if_set("max_body", Kind::Bytes),
+    attr("path", Kind::Text),
+    attr("port", Kind::Count),
+    attr("redirect", Kind::Text),
+    attr("redirect_status", Kind::Count),
+    print_if_set("response_timeout", Kind::Duration),
+    attr("sticky_cookie", Kind::Text),
+    attr("strip_prefix", Kind::Bool),
+    attr("tls", Kind::Either(&Kind::Text, &Kind::Record(TLS))),
+];
+
+const TLS: &[Attribute] = &[attr("key_secret", Kind::Text), required("secret", Kind::Text)];

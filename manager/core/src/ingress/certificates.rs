@@ -1,0 +1,289 @@
+//! Decides which certificates to obtain and when. The leader performs the attempts and records
+//! their results here. All timers are stored, so a new leader continues the same backoff.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::{system_time, timestamp};
+use shoal_proto::v1::{CertificateStatus, HttpRoute, KeyPairPem, PayloadReference, RouteTls};
+use shoal_proto::{CertificateId, PayloadId};
+
+use super::{IngressError, acme_settings};
+use crate::clock_random::Context;
+use crate::store::{Certificate, Changes, Meta, Object, Store};
+
+/// Delay after the first failure that did not involve a decision of the CA. It then doubles.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
+/// Delay after the first rejection. It then quadruples, which stays below Let's Encrypt's limit of
+/// five failed validations per hour.
+const MIN_REJECTION_DELAY: Duration = Duration::from_secs(60);
+const MAX_REJECTION_DELAY: Duration = Duration::from_secs(4 * 3600);
+/// How long before its expiry a certificate from a secret is reported.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+const MAX_ERROR_CHARS: usize = 1000;
+/// Maximum number of records changed at once, which bounds the size of a Raft entry.
+const MAX_BATCH_SIZE: usize = 100;
+
+/// Where a certificate is obtained from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    /// The ACME CA with this directory URL.
+    Acme(String),
+    /// The cluster's internal CA.
+    Internal,
+    /// Versions of secrets, which may be the same.
+    Secret {
+        /// The secret with the certificate chain.
+        chain: PayloadId,
+        /// The secret with the private key.
+        key: PayloadId,
+    },
+}
+
+impl Source {
+    fn of(route: &HttpRoute, directory: &str) -> Option<Self> {
+        let id =
+            |used: &Option<PayloadReference>| used.as_ref()?.payload_id.parse::<PayloadId>().ok();
+        match route.tls() {
+            RouteTls::Acme => Some(Self::Acme(directory.to_owned())),
+            RouteTls::Internal => Some(Self::Internal),
+            RouteTls::Secret => {
+                let chain = id(&route.certificate)?;
+                Some(Self::Secret { chain, key: id(&route.key).unwrap_or(chain) })
+            }
+            RouteTls::None => None,
+        }
+    }
+
+    /// Returns the kind of source.
+    #[must_use]
+    pub fn tls(&self) -> RouteTls {
+        match self {
+            Self::Acme(_) => RouteTls::Acme,
+            Self::Internal => RouteTls::Internal,
+            Self::Secret { .. } => RouteTls::Secret,
+        }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Acme(directory) => f.write_str(directory),
+            Self::Internal => f.write_str("internal"),
+            Self::Secret { chain, key } => write!(f, "{chain}+{key}"),
+        }
+    }
+}
+
+/// A certificate to obtain now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// Host name or wildcard.
+    pub host: String,
+    /// Where to obtain the certificate from.
+    pub source: Source,
+}
+
+/// The leader's next actions.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The attempts that are due, including any that are already running. The oldest is first.
+    pub due: Vec<Attempt>,
+    /// When to reconcile again if nothing changes.
+    pub wake_at: Option<SystemTime>,
+}
+
+/// A certificate that was obtained and verified.
+#[derive(Clone)]
+pub struct IssuedCertificate {
+    /// The chain and its key.
+    pub pem: KeyPairPem,
+    /// Name of the CA.
+    pub issuer: String,
+    /// End of the validity period.
+    pub not_after: SystemTime,
+}
+
+/// A failed attempt.
+#[derive(Debug, Clone)]
+pub struct Failure {
+    /// The reason and the remedy.
+    pub message: String,
+    /// Whether the attempt may count against the CA's rate limits.
+    pub is_rejection: bool,
+}
+
+/// Returns the source for each host. If stacks that share a host disagree, the oldest service wins.
+fn sources(store: &Store) -> BTreeMap<&str, Source> {
+    let directory = acme_settings(store).directory;
+    let mut services: Vec<_> = store.routed_services().collect();
+    services.sort_by_key(|service| service.meta.created_version);
+    let mut sources = BTreeMap::new();
+    for route in services.into_iter().flat_map(|service| service.routes()) {
+        if let Some(source) = Source::of(route, &directory) {
+            sources.entry(route.host.as_str()).or_insert(source);
+        }
+    }
+    sources
+}
+
+/// Records the changes that give each routed host a certificate record, and returns what is due.
+/// Must be called again after the changes have committed.
+pub fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut Changes) -> Plan {
+    let sources = sources(store);
+    let (mut due, mut deadlines) = (Vec::new(), Vec::new());
+    let has_room = |changes: &Changes| changes.as_slice().len() < MAX_BATCH_SIZE;
+    for old in store.certificates().filter(|one| !sources.contains_key(one.status.host.as_str())) {
+        match retained_until(old).filter(|until| *until > context.now) {
+            _ if !has_room(changes) => break,
+            Some(until) if old.unused => deadlines.push(until),
+            Some(_) => changes.update(context, Certificate { unused: true, ..(**old).clone() }),
+            None => changes.delete(&Object::Certificate(Arc::clone(old))),
+        }
+    }
+    for (host, source) in sources {
+        let attempt = Attempt { host: host.to_owned(), source };
+        match attempt.record(store) {
+            Some(old) if !old.unused => match old.status.next_attempt.as_ref().map(system_time) {
+                Some(at) if at <= context.now => due.push((at, attempt)),
+                at => deadlines.extend(at),
+            },
+            _ if !has_room(changes) => {}
+            Some(old) => changes.update(context, Certificate { unused: false, ..old.clone() }),
+            None => {
+                let record = attempt.new_record(store, context);
+                changes.put(context, record);
+            }
+        }
+    }
+    due.sort_by_key(|(at, _)| *at);
+    let due = due.into_iter().map(|(_, attempt)| attempt).collect();
+    Plan { due, wake_at: deadlines.into_iter().min() }
+}
+
+/// Returns how long a record without a route is kept. Removing and redeploying a stack must neither
+/// order another certificate nor reset the backoff.
+fn retained_until(certificate: &Certificate) -> Option<SystemTime> {
+    let status = &certificate.status;
+    let until = status.not_after.iter().chain(&status.next_attempt).map(system_time).max();
+    until.filter(|_| status.tls() == RouteTls::Acme)
+}
+
+/// Records that a host's certificate is due now.
+///
+/// # Errors
+///
+/// Returns an error if the host has no route with TLS.
+pub fn renew_now(
+    store: &Store,
+    host: &str,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), IngressError> {
+    let old = store.certificate_by_host(host).filter(|old| !old.unused);
+    let mut new = (**old.ok_or_else(|| IngressError::UnknownHost(host.to_owned()))?).clone();
+    new.status.next_attempt = Some(context.stamp());
+    changes.update(context, new);
+    Ok(())
+}
+
+impl Attempt {
+    /// Returns the host's record, unless it has another source.
+    fn record<'a>(&self, store: &'a Store) -> Option<&'a Certificate> {
+        let record = store.certificate_by_host(&self.host)?;
+        (record.source == self.source.to_string()).then_some(&**record)
+    }
+
+    /// Returns a record that is due now. It keeps any previous certificate until it is replaced.
+    fn new_record(&self, store: &Store, context: &mut Context<'_>) -> Certificate {
+        let old = store.certificate_by_host(&self.host).map(|old| (**old).clone());
+        let (id, meta, status, pem) = match old {
+            Some(old) => (old.id, old.meta, old.status, old.pem),
+            None => {
+                let id = CertificateId::from_random(context.bits());
+                (id, Meta::default(), CertificateStatus::default(), None)
+            }
+        };
+        let status = CertificateStatus {
+            host: self.host.clone(),
+            tls: self.source.tls().into(),
+            next_attempt: Some(context.stamp()),
+            error: String::new(),
+            failures: 0,
+            ..status
+        };
+        let (source, challenges) = (self.source.to_string(), BTreeMap::new());
+        Certificate { id, meta, status, pem, source, challenges, rejections: 0, unused: false }
+    }
+
+    /// Records the response to an HTTP-01 challenge, which all nodes then serve.
+    pub fn publish_challenge(
+        &self,
+        store: &Store,
+        (token, response): (&str, &str),
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
+        if let Some(old) = self.record(store) {
+            let challenges = BTreeMap::from([(token.to_owned(), response.to_owned())]);
+            changes.update(context, Certificate { challenges, ..old.clone() });
+        }
+    }
+
+    /// Records the result and schedules the next attempt.
+    pub fn finish(
+        &self,
+        store: &Store,
+        result: &Result<IssuedCertificate, Failure>,
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
+        let Some(mut record) = self.record(store).cloned() else { return };
+        record.challenges.clear();
+        let delay = match result {
+            Ok(issued) => Some(install(&mut record, issued, context.now)),
+            Err(failure) => back_off(&mut record, failure),
+        };
+        record.status.next_attempt = delay.map(|delay| timestamp(context.now + delay));
+        changes.update(context, record);
+    }
+}
+
+/// Stores a new certificate and returns the time until it is renewed or checked again.
+fn install(record: &mut Certificate, issued: &IssuedCertificate, now: SystemTime) -> Duration {
+    (record.pem, record.rejections) = (Some(issued.pem.clone()), 0);
+    let status = &mut record.status;
+    (status.error, status.failures) = (String::new(), 0);
+    status.issuer.clone_from(&issued.issuer);
+    status.not_after = Some(timestamp(issued.not_after));
+    let lifetime = issued.not_after.duration_since(now).unwrap_or_default();
+    if status.tls() != RouteTls::Secret {
+        return (lifetime / 3 * 2).max(MIN_RETRY_DELAY);
+    }
+    if lifetime > EXPIRY_WARNING {
+        return lifetime - EXPIRY_WARNING;
+    }
+    "the certificate expires within 14 days; update its secret".clone_into(&mut status.error);
+    lifetime
+}
+
+/// Stores a failure and returns the delay before the retry.
+fn back_off(record: &mut Certificate, failure: &Failure) -> Option<Duration> {
+    let status = &mut record.status;
+    let printable = failure.message.chars().map(|c| if c.is_control() { ' ' } else { c });
+    status.error = printable.take(MAX_ERROR_CHARS).collect();
+    let delay = match failure.is_rejection {
+        true => {
+            (MIN_REJECTION_DELAY * 4_u32.saturating_pow(record.rejections)).min(MAX_REJECTION_DELAY)
+        }
+        false => (MIN_RETRY_DELAY * 2_u32.saturating_pow(status.failures)).min(MAX_RETRY_DELAY),
+    };
+    status.failures = status.failures.saturating_add(1);
+    record.rejections = record.rejections.saturating_add(failure.is_rejection.into());
+    // A version of a secret never changes, so a retry would fail too.
+    (status.tls() != RouteTls::Secret).then_some(delay)
+}

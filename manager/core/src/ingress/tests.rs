@@ -1,0 +1,131 @@
+use std::time::Duration;
+
+use shoal_proto::v1::{ClusterState, HttpRoute, KeyPairPem, StackSpec};
+
+use super::certificates::{Failure, IssuedCertificate, Plan, reconcile};
+use super::*;
+use crate::deploy::{DeployError, deploy_stack};
+use crate::store::{self, Meta};
+use crate::testing::{Cluster, declared, port, stack_spec};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.put(store::Cluster { meta: Meta::default(), state: ClusterState::default() });
+    cluster
+}
+
+/// Builds a stack from (service, host, path) triples.
+fn stack(name: &str, routes: &[(&str, &str, &str)]) -> StackSpec {
+    let mut spec = stack_spec(name, &["web", "api"]);
+    for &(service, host, path) in routes {
+        let tls = if host.starts_with('*') { RouteTls::Internal } else { RouteTls::Acme };
+        let (host, path, tls) = (host.to_owned(), path.to_owned(), tls.into());
+        let route = HttpRoute { host, path, tls, port: 80, ..HttpRoute::default() };
+        declared(&mut spec, service).routes.push(route);
+    }
+    spec
+}
+
+fn propose(cluster: &mut Cluster, spec: StackSpec) -> Result<Vec<store::Change>, DeployError> {
+    let (result, changes) = cluster
+        .propose(|store, context, changes| deploy_stack(store, spec, true, context, changes));
+    result.map(|_| changes)
+}
+
+fn deploy(cluster: &mut Cluster, spec: StackSpec) {
+    let changes = propose(cluster, spec).unwrap();
+    cluster.apply(changes);
+}
+
+#[track_caller]
+fn assert_rejected(cluster: &mut Cluster, spec: StackSpec, expected: &str) {
+    let error = propose(cluster, spec).unwrap_err().to_string();
+    assert!(error.contains(expected), "{error}");
+}
+
+fn plan(cluster: &mut Cluster) -> Plan {
+    cluster.commit(reconcile);
+    cluster.commit(reconcile)
+}
+
+fn finish(cluster: &mut Cluster, result: &Result<IssuedCertificate, Failure>) {
+    let attempt = plan(cluster).due.pop().unwrap();
+    cluster.commit(|store, context, changes| attempt.finish(store, result, context, changes));
+}
+
+#[test]
+fn host_belongs_to_one_stack_until_shared() {
+    let cluster = &mut cluster();
+    deploy(cluster, stack("shop", &[("web", "a.x.org", "/"), ("web", "*.y.org", "/")]));
+    for host in ["a.x.org", "*.x.org", "b.y.org", "*.y.org"] {
+        assert_rejected(cluster, stack("blog", &[("web", host, "/b")]), "belongs to shop");
+    }
+    deploy(cluster, stack("blog", &[("web", "b.x.org", "/"), ("web", "y.org", "/")]));
+    let guests = ["blog".to_owned()];
+    let owners = cluster.commit(|store, at, changes| share(store, "a.x.org", &guests, at, changes));
+    assert_eq!(owners.unwrap(), ["blog", "shop"]);
+    deploy(cluster, stack("blog", &[("web", "a.x.org", "/b")]));
+    assert_rejected(cluster, stack("blog", &[("web", "a.x.org", "/")]), "to service shop_web");
+    assert_rejected(cluster, stack("third", &[("web", "a.x.org", "/c")]), "belongs to");
+    // One deployment can move a route to another service.
+    deploy(cluster, stack("shop", &[("api", "a.x.org", "/")]));
+}
+
+#[test]
+fn store_rejects_concurrent_claims_on_a_host() {
+    let cluster = &mut cluster();
+    deploy(cluster, stack("blog", &[]));
+    let late = propose(cluster, stack("blog", &[("web", "x.org", "/b")])).unwrap();
+    deploy(cluster, stack("shop", &[("web", "x.org", "/")]));
+    let conflict = cluster.store.apply(1000, late).unwrap_err().to_string();
+    assert!(conflict.starts_with("the route x.org/b is taken"), "{conflict}");
+}
+
+#[test]
+fn routes_and_published_ports_exclude_each_other() {
+    let cluster = &mut cluster();
+    let (mut proxy, shop) = (stack("proxy", &[]), stack("shop", &[("web", "x.org", "/")]));
+    declared(&mut proxy, "web").ports.push(port(443));
+    deploy(cluster, proxy.clone());
+    assert_rejected(cluster, shop.clone(), "443/tcp is published by service proxy_web");
+    deploy(cluster, stack("proxy", &[]));
+    deploy(cluster, shop);
+    assert_rejected(cluster, proxy, "443/tcp is used by the HTTP ingress");
+}
+
+#[test]
+fn routes_of_a_host_must_agree_on_the_certificate() {
+    let mut spec = stack("shop", &[("web", "x.org", "/"), ("api", "x.org", "/api")]);
+    declared(&mut spec, "api").routes[0].set_tls(RouteTls::Internal);
+    assert_rejected(&mut cluster(), spec, "different tls setting");
+}
+
+#[test]
+fn certificate_outlives_its_route_and_a_failed_renewal() {
+    let cluster = &mut cluster();
+    let shop = stack("shop", &[("web", "x.org", "/"), ("api", "x.org", "/api")]);
+    deploy(cluster, shop.clone());
+    let (start, pem, issuer) = (cluster.now, KeyPairPem::default(), String::new());
+    finish(cluster, &Ok(IssuedCertificate { pem, issuer, not_after: start + HOUR * 90 }));
+    deploy(cluster, stack("shop", &[]));
+    assert_eq!(plan(cluster).wake_at, Some(start + HOUR * 90));
+    deploy(cluster, shop);
+    assert_eq!(plan(cluster).wake_at, Some(start + HOUR * 60));
+
+    cluster.now = start + HOUR * 60;
+    while cluster.now < start + HOUR * 61 {
+        finish(cluster, &Err(Failure { message: "no DNS record".to_owned(), is_rejection: true }));
+        // A new leader has only the stored state.
+        cluster.store = Store::restore(cluster.store.snapshot()).unwrap();
+        cluster.now = plan(cluster).wake_at.unwrap();
+    }
+    let record = cluster.store.certificate_by_host("x.org").unwrap();
+    assert_eq!((record.rejections, record.pem.is_some()), (4, true));
+
+    deploy(cluster, stack("shop", &[]));
+    cluster.now = start + HOUR * 90;
+    assert_eq!(plan(cluster).wake_at, None);
+    assert_eq!(cluster.store.certificates().count(), 0);
+}

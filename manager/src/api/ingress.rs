@@ -1,0 +1,96 @@
+//! The `Ingress` service.
+
+use shoal_core::ingress::{self, IngressError, certificates};
+use shoal_core::lookup;
+use shoal_proto::v1::ingress_server::Ingress;
+use shoal_proto::v1::{
+    GetIngressRequest, GetIngressResponse, ListRoutesRequest, ListRoutesResponse, RenewHostRequest,
+    RenewHostResponse, ShareHostRequest, ShareHostResponse, UpdateIngressRequest,
+    UpdateIngressResponse,
+};
+use tonic::{Request, Response, Status};
+
+use super::Api;
+use super::error::not_found;
+use crate::certificates::acme;
+
+#[tonic::async_trait]
+impl Ingress for Api {
+    async fn list_routes(
+        &self,
+        request: Request<ListRoutesRequest>,
+    ) -> Result<Response<ListRoutesResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        let stack = match request.get_ref().stack.as_str() {
+            "" => None,
+            name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
+        };
+        let node_errors = store.nodes().filter_map(|node| {
+            let error = &node.status.warnings.as_ref()?.ingress;
+            (!error.is_empty()).then(|| (node.spec.name.clone(), error.clone()))
+        });
+        let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());
+        Ok(Response::new(ListRoutesResponse { routes, node_errors }))
+    }
+
+    async fn get_ingress(
+        &self,
+        request: Request<GetIngressRequest>,
+    ) -> Result<Response<GetIngressResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        let state = ingress::state(&store).cloned().unwrap_or_default();
+        Ok(Response::new(GetIngressResponse {
+            settings: Some(ingress::settings(&store)),
+            acme: Some(ingress::acme_settings(&store)),
+            shared_hosts: state.shared_hosts,
+            internal_ca_pem: state.internal_ca.unwrap_or_default().chain,
+        }))
+    }
+
+    async fn update_ingress(
+        &self,
+        request: Request<UpdateIngressRequest>,
+    ) -> Result<Response<UpdateIngressResponse>, Status> {
+        let UpdateIngressRequest { settings, acme } = request.into_inner();
+        let checked = acme.iter().try_for_each(acme::check_settings);
+        checked.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.change(|store, context, changes| {
+            ingress::update(store, settings.clone(), acme.clone(), context, changes)
+                .map_err(to_status)
+        })
+        .await?;
+        Ok(Response::new(UpdateIngressResponse {}))
+    }
+
+    async fn share_host(
+        &self,
+        request: Request<ShareHostRequest>,
+    ) -> Result<Response<ShareHostResponse>, Status> {
+        let ShareHostRequest { host, stacks } = request.get_ref();
+        let shared = self.change(|store, context, changes| {
+            ingress::share(store, host, stacks, context, changes).map_err(to_status)
+        });
+        Ok(Response::new(ShareHostResponse { stacks: shared.await?.0 }))
+    }
+
+    async fn renew_host(
+        &self,
+        request: Request<RenewHostRequest>,
+    ) -> Result<Response<RenewHostResponse>, Status> {
+        let host = &request.get_ref().host;
+        self.change(|store, context, changes| {
+            certificates::renew_now(store, host, context, changes).map_err(to_status)
+        })
+        .await?;
+        Ok(Response::new(RenewHostResponse {}))
+    }
+}
+
+fn to_status(error: IngressError) -> Status {
+    let message = error.to_string();
+    match error {
+        IngressError::Invalid(_) | IngressError::StackName(_) => Status::invalid_argument(message),
+        IngressError::PortTaken { .. } => Status::failed_precondition(message),
+        IngressError::UnknownHost(_) => Status::not_found(message),
+    }
+}

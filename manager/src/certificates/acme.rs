@@ -1,0 +1,148 @@
+//! Orders a certificate with the HTTP-01 challenge (RFC 8555).
+
+use std::time::Duration;
+
+use instant_acme::{
+    Account, AccountCredentials, AuthorizationStatus, ChallengeType, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use shoal_core::ingress::{self, certificates::Attempt};
+use shoal_proto::v1::{AcmeSettings, KeyPairPem};
+
+use super::Issuer;
+use super::acme_http::account_builder;
+use super::error::{IssueError, kind};
+
+/// How long to wait for all nodes to serve a challenge. A slow node must not block every order.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long to wait for the validation, and then for the certificate.
+const POLL_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_CA_BYTES: usize = 64 << 10;
+
+/// Invalid ACME settings.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingsError {
+    #[error("invalid ACME directory {0:?}: expected an https URL")]
+    Directory(String),
+    #[error("invalid email address {0:?}")]
+    Email(String),
+    #[error("invalid ACME CA: expected up to 64 KiB of certificates in PEM format, without keys")]
+    Ca,
+}
+
+/// Validates settings before they are stored. Empty fields are valid.
+pub(crate) fn check_settings(settings: &AcmeSettings) -> Result<(), SettingsError> {
+    let AcmeSettings { directory, email, ca_pem } = settings;
+    // The ACME library panics on a directory that is not a URI.
+    let is_https =
+        directory.parse::<http::Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https"));
+    if !directory.is_empty() && !is_https {
+        return Err(SettingsError::Directory(directory.clone()));
+    }
+    let is_address = email.contains('@') && email.bytes().all(|byte| byte.is_ascii_graphic());
+    if !email.is_empty() && !is_address {
+        return Err(SettingsError::Email(email.clone()));
+    }
+    let is_bundle = ca_pem.len() <= MAX_CA_BYTES
+        && !ca_pem.contains("PRIVATE KEY")
+        && reqwest::Certificate::from_pem_bundle(ca_pem.as_bytes())
+            .is_ok_and(|all| !all.is_empty());
+    if ca_pem.is_empty() || is_bundle { Ok(()) } else { Err(SettingsError::Ca) }
+}
+
+impl Issuer {
+    pub(super) async fn order(&self, attempt: &Attempt) -> Result<KeyPairPem, IssueError> {
+        let settings = ingress::acme_settings(&self.raft.store());
+        let account = self.account(&settings).await?;
+        let names = [Identifier::Dns(attempt.host.clone())];
+        let order = account.new_order(&NewOrder::new(&names)).await.map_err(IssueError::from);
+        if matches!(&order, Err(IssueError::Problem(why)) if kind(why) == "accountDoesNotExist") {
+            self.save_account(&settings, "").await;
+        }
+        let mut order = order?;
+        self.start_validation(attempt, &mut order).await?;
+        let polling = RetryPolicy::new().timeout(POLL_TIMEOUT);
+        match order.poll_ready(&polling).await {
+            Ok(OrderStatus::Ready) => {}
+            failed => {
+                // The challenge explains a failure better than the order does.
+                check_challenges(&mut order).await?;
+                return Err(IssueError::Incomplete(format!("its status is {:?}", failed?)));
+            }
+        }
+        let key = order.finalize().await?;
+        Ok(KeyPairPem { chain: order.poll_certificate(&polling).await?, key })
+    }
+
+    async fn start_validation(
+        &self,
+        attempt: &Attempt,
+        order: &mut Order,
+    ) -> Result<(), IssueError> {
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization?;
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let missing = || IssueError::Incomplete("it offers no HTTP-01 challenge".to_owned());
+            let mut challenge =
+                authorization.challenge(ChallengeType::Http01).ok_or_else(missing)?;
+            let (token, response) = (challenge.token.clone(), challenge.key_authorization());
+            let published = self.commit(|store, context, changes| {
+                attempt.publish_challenge(store, (&token, response.as_str()), context, changes);
+            });
+            let applied = self.dispatcher.applied_by_all(published.await.1.version());
+            if tokio::time::timeout(CHALLENGE_TIMEOUT, applied).await.is_err() {
+                tracing::warn!(attempt.host, "some nodes have not confirmed an ACME challenge");
+            }
+            challenge.set_ready().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster's account, and registers it on first use.
+    async fn account(&self, settings: &AcmeSettings) -> Result<Account, instant_acme::Error> {
+        let builder = account_builder(settings)?;
+        let registration = self.registration.lock().await;
+        let saved = ingress::state(&self.raft.store())
+            .and_then(|state| serde_json::from_str::<AccountCredentials>(&state.acme_account).ok());
+        if let Some(credentials) = saved {
+            drop(registration);
+            return builder.from_credentials(credentials).await;
+        }
+        let mailto = format!("mailto:{}", settings.email);
+        let contact = (!settings.email.is_empty()).then_some(mailto.as_str());
+        let new = NewAccount {
+            contact: contact.as_slice(),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder.create(&new, settings.directory.clone(), None).await?;
+        self.save_account(settings, &serde_json::to_string(&credentials)?).await;
+        Ok(account)
+    }
+
+    /// Stores the account's credentials, unless the settings have changed in the meantime.
+    async fn save_account(&self, settings: &AcmeSettings, credentials: &str) {
+        self.commit(|store, context, changes| {
+            if ingress::acme_settings(store) == *settings {
+                ingress::edit_state(store, context, changes, |state| {
+                    credentials.clone_into(&mut state.acme_account);
+                });
+            }
+        })
+        .await;
+    }
+}
+
+/// Returns the error of the first challenge that has failed.
+async fn check_challenges(order: &mut Order) -> Result<(), IssueError> {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(authorization)) = authorizations.next().await {
+        if let Some(problem) = authorization.challenges.iter().find_map(|one| one.error.clone()) {
+            return Err(IssueError::Problem(Box::new(problem)));
+        }
+    }
+    Ok(())
+}
