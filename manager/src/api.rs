@@ -4,7 +4,7 @@
 mod audit;
 mod cluster;
 mod control;
-mod error;
+pub(crate) mod error;
 mod events;
 mod info;
 mod ingress;

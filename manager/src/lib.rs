@@ -25,6 +25,7 @@ mod transaction;
 mod transport;
 
 pub use api::NodeInfo;
+pub use api::error::not_found;
 pub use bootstrap::{Bootstrap, BootstrapNode};
 pub use leader_proxy::LeaderProxy;
 pub use manager::{Manager, ManagerConfig};

@@ -152,6 +152,12 @@ impl Manager {
         PeerAuth::new(Routes::from(routes), &self.peers.cluster_id(), self.raft.clone())
     }
 
+    /// Returns a handle to the Raft member, for monitoring.
+    #[must_use]
+    pub fn raft(&self) -> Raft {
+        self.raft.clone()
+    }
+
     /// Returns the local, possibly stale, store.
     #[must_use]
     pub fn store(&self) -> Store {

@@ -25,6 +25,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
@@ -321,6 +322,7 @@ pub struct Raft {
     budget: Arc<Semaphore>,
     /// Raft IDs of the managers to which the transport has an open connection.
     connected: Arc<Mutex<BTreeSet<u64>>>,
+    commit_durations: Histogram,
 }
 
 /// Maximum bytes of queued incoming messages: the largest snapshot plus headroom.
@@ -387,6 +389,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
         activity,
         budget: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
         connected: Arc::default(),
+commit_durations: Histogram::new(exponential_buckets(0.001, 2.0, 13)),
     })
 }
 
@@ -427,8 +430,17 @@ impl Raft {
     ) -> Result<Commit, ProposeError> {
         let origin = Origin { time: timestamp(SystemTime::now()), author };
         let (reply, response) = oneshot::channel();
+        let started = Instant::now();
         self.send(Command::Propose { changes, origin, reply })?;
-        response.await.unwrap_or(Err(ProposeError::Stopped))
+        let commit = response.await.unwrap_or(Err(ProposeError::Stopped))?;
+        self.commit_durations.observe(started.elapsed().as_secs_f64());
+        Ok(commit)
+    }
+
+    /// Returns the durations in seconds of this member's successful proposals.
+    #[must_use]
+    pub fn commit_durations(&self) -> &Histogram {
+        &self.commit_durations
     }
 
     /// Returns a store that includes everything committed before the call (ReadIndex).

@@ -77,6 +77,7 @@ pub use store::inventory::Inventory;
 pub use store::peer_client::{
     BlobPart, BlobRequest, ImageIdentifiers, Peer, PeerError, Peers, Removal,
 };
+pub use store::pull_metrics::PullMetrics;
 pub use store::verify::Damage;
 pub use store::{CachedDir, CachedStep, ImageStore, Parents, PruneSteps, Removed, Snapshot};
 pub use transfer::push::PushMode;

@@ -19,6 +19,7 @@ mod layout;
 mod lease;
 pub(crate) mod peer_client;
 pub(crate) mod peer_denylist;
+pub(crate) mod pull_metrics;
 #[cfg(test)]
 pub(crate) mod power_loss_tests;
 mod retained_layers;
@@ -66,6 +67,7 @@ use ingest::IngestError;
 use layout::Layout;
 use peer_client::{Peers, Removal};
 use peer_denylist::Denylist;
+use pull_metrics::PullMetrics;
 
 /// In-flight pulls by reference, platform and credentials. Each resolves to an image ID.
 type Pulls =
@@ -91,6 +93,7 @@ pub(crate) struct Inner {
     /// Serializes evictions.
     pub(crate) evictions: tokio::sync::Mutex<()>,
     pub(crate) pulls: Pulls,
+pub(crate) pull_metrics: PullMetrics,
     pub(crate) layers: Layers,
     /// Layers that are being packed for peers.
     pub(crate) packs: SingleFlight<Digest, Result<bool, ImageError>, ()>,
@@ -136,6 +139,7 @@ impl ImageStore {
                 registries: Arc::new(Registries::new(registries)),
                 evictions: tokio::sync::Mutex::default(),
                 pulls: Pulls::new(),
+pull_metrics: PullMetrics::default(),
                 layers: Layers::new(),
                 packs: SingleFlight::new(),
                 pushed_blobs: Mutex::default(),

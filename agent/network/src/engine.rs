@@ -447,6 +447,12 @@ impl Engine {
         self.shared.overlay_mtu.get_or_try_init(|| lookup).await.copied()
     }
 
+    /// Returns the counters of the DNS server, or `None` if it is not running.
+    pub async fn dns_counters(&self) -> Option<proxy::dns::DnsCounters> {
+        let response = self.shared.proxy.lock().await.dns_counters();
+        response.await.ok()
+    }
+
     /// Binds a task's ports before it starts, to detect conflicts early.
     ///
     /// # Errors

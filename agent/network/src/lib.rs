@@ -27,4 +27,5 @@ pub use model::desired::{
 };
 pub use model::name::hardware_address;
 pub use model::port_range::PortSpan;
+pub use proxy::dns::DnsCounters;
 pub use proxy::run_if_proxy;

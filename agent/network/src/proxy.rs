@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
 use crate::kernel::port_owner::owner;
@@ -46,7 +46,7 @@ pub(crate) use namespace_sockets::NamespaceSockets;
 pub use process::run_if_proxy;
 use published_ports::Backends;
 use sockets::{ListenAddr, Socket, Sockets};
-use supervisor::Supervisor;
+use supervisor::{CounterRequest, Supervisor};
 pub(crate) use udp_socket::to_socket_addr;
 use unbound_ranges::UnboundRanges;
 
@@ -93,6 +93,7 @@ pub(crate) struct Proxy {
     /// left untouched.
     is_configured: bool,
     config: watch::Sender<Arc<Config>>,
+    counter_requests: mpsc::Sender<CounterRequest>,
     done: watch::Receiver<u64>,
 }
 
@@ -140,7 +141,8 @@ impl Proxy {
             pid_file::executable_version().map_err(NetworkError::io(Path::new(SELF_EXE)))?;
         let (supervisor, inherited) =
             Supervisor::adopt(setup.clone(), config_rx, done_tx, version).await;
-        tokio::spawn(supervisor.run());
+        let (counter_requests, requests) = mpsc::channel(1);
+tokio::spawn(supervisor.run(requests));
         Ok(Self {
             setup,
             sockets: Sockets::adopt(inherited),
@@ -154,6 +156,7 @@ impl Proxy {
             names: Arc::default(),
             is_configured: false,
             config,
+counter_requests,
             done,
         })
     }
@@ -299,6 +302,13 @@ impl Proxy {
             None => self.dns_clients.remove(container),
         };
         self.publish_config()
+    }
+
+    /// Requests the DNS counters. The receiver fails if the proxy is not running or is busy.
+    pub(crate) fn dns_counters(&self) -> oneshot::Receiver<dns::DnsCounters> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.counter_requests.try_send(reply);
+        response
     }
 
     /// Stops all proxy processes and closes their client connections.

@@ -16,7 +16,9 @@ pub(super) fn shutting_down() -> Status {
     Status::unavailable("this manager is shutting down; try again")
 }
 
-pub(super) fn not_found(error: LookupError) -> Status {
+/// Converts a failed lookup by name or ID to a gRPC status.
+#[must_use]
+pub fn not_found(error: LookupError) -> Status {
     match &error {
         LookupError::Missing { kind, name } => {
             Status::not_found(error.to_string()).with_object(ErrorReason::NotFound, kind, name)

@@ -6,7 +6,7 @@ mod layer;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -133,6 +133,7 @@ async fn pull_with_retries(
         let (reference, platform) = (reference.clone(), platform.clone());
         pull(Arc::clone(&store), reference, platform, credentials.clone(), Arc::clone(&tracker))
     };
+    let started = Instant::now();
     let mut pulled = once().await;
     for _ in 0..MAX_RETRIES {
         if !matches!(pulled, Err(ImageError::Unavailable(_) | ImageError::NoReplica(_))) {
@@ -141,13 +142,15 @@ async fn pull_with_retries(
         tokio::time::sleep(RETRY_INTERVAL).await;
         pulled = once().await;
     }
-    match pulled {
-        Err(ImageError::DiskFull { path }) => match store.reclaim_space().await?.freed {
-            0 => Err(ImageError::DiskFull { path }),
-            _ => once().await,
-        },
-        result => result,
+    if matches!(pulled, Err(ImageError::DiskFull { .. })) && store.reclaim_space().await?.freed > 0 {
+        pulled = once().await;
     }
+    if pulled.is_ok() {
+        store.pull_metrics.durations.observe(started.elapsed().as_secs_f64());
+    } else {
+        store.pull_metrics.failures.inc();
+    }
+    pulled
 }
 
 async fn pull(

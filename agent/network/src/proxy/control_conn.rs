@@ -14,8 +14,9 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 
 use super::config::Config;
+use super::dns::DnsCounters;
 use super::pid_file::{self, Process};
-use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
+use super::protocol::{self, DRAIN, GET_COUNTERS, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
 use super::sockets::SocketId;
 use super::{NAME, ProxyOptions};
 
@@ -129,6 +130,11 @@ impl ControlConn {
             self.sockets = config.sockets.iter().map(super::sockets::Socket::id).collect();
         }
         Ok(())
+    }
+
+    pub(super) async fn dns_counters(&mut self) -> io::Result<DnsCounters> {
+        protocol::send(&mut self.stream, GET_COUNTERS, &[]).await?;
+        Ok(serde_json::from_slice(&protocol::receive(&mut self.stream).await?.payload)?)
     }
 
     /// Makes the proxy stop listening. It exits once its client connections have closed.

@@ -6,6 +6,7 @@
 
 mod answer;
 mod cache;
+mod counters;
 mod forward;
 mod rate_limit;
 mod recv_batch;
@@ -21,6 +22,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -35,6 +37,8 @@ use tokio::task::JoinHandle;
 use crate::model::desired::Desired;
 use crate::proxy::fd_quota::{self, FdQuota};
 use answer::Answer;
+pub use counters::DnsCounters;
+use counters::increment;
 use forward::{ClientNamespace, Forwarder};
 use rate_limit::RateLimiter;
 use recv_batch::RecvBatch;
@@ -89,12 +93,13 @@ struct ServerState {
     limiter: Arc<Mutex<RateLimiter>>,
     /// Receive buffers. All sockets share them because they are served on one thread.
     queries: Arc<Mutex<RecvBatch>>,
+    counters: Arc<DnsCounters<AtomicU64>>,
 }
 
 impl ServerState {
     fn new(names: watch::Receiver<Arc<DnsConfig>>, fd_quota: FdQuota<IpAddr>) -> Self {
-        let (forwarder, pools, limiter, queries) = Default::default();
-        Self { names, forwarder, pools, fd_quota: Arc::new(fd_quota), limiter, queries }
+        let (forwarder, pools, limiter, queries, counters) = Default::default();
+        Self { names, forwarder, pools, fd_quota: Arc::new(fd_quota), limiter, queries, counters }
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
@@ -105,8 +110,9 @@ impl ServerState {
         let (mut limiter, now) = (locked(&self.limiter), Instant::now());
         let mut replies = SendBatch::new(&late.socket);
         for (query, client) in queries.iter() {
-            if limiter.admits(client.ip(), now)
-                && let Some(response) = answer_datagram(late, query, client, self, &names)
+            if !limiter.admits(client.ip(), now) {
+increment(&self.counters.rate_limited);
+} else if let Some(response) = answer_datagram(late, query, client, self, &names)
             {
                 replies.add(client, &response);
             }
@@ -158,6 +164,10 @@ impl Dns {
         })
     }
 
+    pub(crate) fn counters(&self) -> &DnsCounters<AtomicU64> {
+        &self.source.counters
+    }
+
     /// Returns whether no queries are in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.source.fd_quota.is_unused()
@@ -193,11 +203,12 @@ fn answer_datagram(
     names: &Arc<DnsConfig>,
 ) -> Option<Vec<u8>> {
     match answer::answer(&names.zones, client.ip(), query, true) {
-        Answer::Response(response) => Some(response),
+        Answer::Response(response) => {increment(&source.counters.local); Some(response)}
         Answer::Ignore => None,
         Answer::Forward => {
             let Some(own) = source.fd_quota.try_acquire(client.ip(), 1) else {
-                return answer::server_failure(query);
+                increment(&source.counters.rate_limited);
+return answer::server_failure(query);
             };
             let (source, names, late) = (source.clone(), Arc::clone(names), Arc::clone(late));
             let query = query.to_vec();
@@ -260,7 +271,7 @@ async fn serve_stream(
 async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
     let names = source.names.borrow().clone();
     match answer::answer(&names.zones, client.ip(), query, false) {
-        Answer::Response(response) => Some(response),
+        Answer::Response(response) => {increment(&source.counters.local); Some(response)}
         Answer::Forward => forward(source, &names, client, query, false).await,
         Answer::Ignore => None,
     }
@@ -277,7 +288,8 @@ async fn forward(
     // For a client without external connectivity, this returns only internal resolvers.
     let own = names.zones.resolvers(client.ip());
     if own.is_empty() && !names.zones.has_external_access(client.ip()) {
-        return answer::no_such_name(query);
+        increment(&source.counters.local);
+return answer::no_such_name(query);
     }
     let servers = match own {
         [] => source.forwarder.host_servers(&names.resolv_conf),
@@ -287,10 +299,10 @@ async fn forward(
     let pool = locked(&source.pools).get(&client).cloned();
     let namespace =
         pool.map(|pool| ClientNamespace { client, pool, uses_host_servers: own.is_empty() });
-    match source.forwarder.resolve(query, datagram, servers, namespace.as_ref()).await {
-        Some(response) => Some(response),
-        None => answer::server_failure(query),
-    }
+    let response = source.forwarder.resolve(query, datagram, servers, namespace.as_ref()).await;
+    let DnsCounters { forwarded, failed, .. } = &*source.counters;
+    increment(if response.is_some() { forwarded } else { failed });
+    response.or_else(|| answer::server_failure(query))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::config::{DnsClient, Listeners, Role};
-use super::protocol::{self, DRAIN, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
+use super::protocol::{self, DRAIN, GET_COUNTERS, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
 use super::published_ports::PublishedPorts;
 use super::sockets::{SocketId, id};
 use super::{NAME, privileges};
@@ -136,6 +136,10 @@ impl Server {
                 }
                 (SET_DNS, _) => self.dns.update(serde_json::from_slice(&frame.payload)?),
                 (SET_LISTENERS, _) => self.listen(serde_json::from_slice(&frame.payload)?).await?,
+(GET_COUNTERS, _) => {
+protocol::send(agent, OK, &serde_json::to_vec(self.dns.counters())?).await?;
+continue;
+}
                 (DRAIN, _) => {
                     self.stop_listening().await;
                     // The agent may not wait for the response.

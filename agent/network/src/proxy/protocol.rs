@@ -28,6 +28,8 @@ pub(super) const DRAIN: u8 = b'F';
 pub(super) const SET_DNS: u8 = b'N';
 /// Payload: [`super::config::Listeners`].
 pub(super) const SET_LISTENERS: u8 = b'P';
+/// Request for [`crate::DnsCounters`], which are the payload of the response.
+pub(super) const GET_COUNTERS: u8 = b'C';
 
 const HEADER_LEN: usize = 5;
 /// Maximum payload size in bytes, well above any cluster's DNS configuration.

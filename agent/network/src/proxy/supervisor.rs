@@ -6,11 +6,12 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::ProxyOptions;
 use super::config::Config;
+use super::dns::DnsCounters;
 use super::control_conn::ControlConn;
 
 /// Time after which an unresponsive proxy is considered hung. On a busy host it may not be
@@ -18,6 +19,9 @@ use super::control_conn::ControlConn;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before restarting a proxy that exited right after it started.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
+
+/// A request for the DNS counters. It is dropped if no proxy is running.
+pub(super) type CounterRequest = oneshot::Sender<DnsCounters>;
 
 pub(super) struct Supervisor {
     setup: ProxyOptions,
@@ -70,7 +74,7 @@ impl Supervisor {
     }
 
     /// Supervises the proxy until the agent stops. The proxy keeps running afterwards.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CounterRequest>) {
         loop {
             let config = Arc::clone(&self.config.borrow_and_update());
             if config.generation > 0 {
@@ -88,10 +92,25 @@ impl Supervisor {
                 changed = self.config.changed() => if changed.is_err() {
                     return;
                 },
+                Some(reply) = requests.recv() => self.send_counters(reply).await,
                 () = wait_for_exit(self.conn.as_ref()) => {
                     tracing::warn!("proxy exited; restarting it");
                     self.replace().await;
                 }
+            }
+        }
+    }
+
+    async fn send_counters(&mut self, reply: CounterRequest) {
+        let Some(conn) = &mut self.conn else { return };
+        match with_timeout(conn.dns_counters()).await {
+            Ok(counters) => {
+                // The caller may have stopped waiting.
+                let _ = reply.send(counters);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "proxy is not responding; replacing it");
+                self.replace().await;
             }
         }
     }

@@ -23,10 +23,14 @@ pub struct Usage {
     pub cpu: u64,
     /// CPU time in kernel mode, in nanoseconds.
     pub cpu_system: u64,
+    /// The number of periods in which a CPU quota applied.
+    pub periods: u64,
     /// The number of periods in which the CPU quota was exhausted.
     pub throttled: u64,
     /// Memory usage in bytes, excluding inactive file cache.
     pub memory: u64,
+    /// Anonymous memory in bytes.
+    pub anonymous: u64,
     /// Inactive file cache in bytes.
     pub cache: u64,
     /// The memory limit in bytes, or 0 if unlimited.
@@ -67,11 +71,13 @@ fn number(path: &Path, file: &str) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
-/// Reads one value from a file of `name value` lines.
-fn field(path: &Path, file: &str, name: &str) -> u64 {
+/// Reads values from a file of `name value` lines.
+fn fields<const N: usize>(path: &Path, file: &str, names: [&str; N]) -> [u64; N] {
     let text = fs::read_to_string(path.join(file)).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
+    names.map(|name| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        line.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
+    })
 }
 
 fn v1(controller: &str, path: &Path, usage: &mut Usage) {
@@ -80,9 +86,9 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
             usage.cpu = number(path, "cpuacct.usage");
             usage.cpu_system = number(path, "cpuacct.usage_sys");
         }
-        "cpu" => usage.throttled = field(path, "cpu.stat", "nr_throttled"),
+        "cpu" => {[usage.periods, usage.throttled] = fields(path, "cpu.stat", ["nr_periods", "nr_throttled"]);}
         "memory" => {
-            usage.cache = field(path, "memory.stat", "total_inactive_file");
+            [usage.cache, usage.anonymous] = fields(path, "memory.stat", ["total_inactive_file", "total_rss"]);
             usage.memory = number(path, "memory.usage_in_bytes").saturating_sub(usage.cache);
             usage.memory_limit = number(path, "memory.limit_in_bytes");
         }
@@ -123,10 +129,11 @@ fn device_entry<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
 }
 
 fn v2(path: &Path, usage: &mut Usage) {
-    usage.cpu = field(path, "cpu.stat", "usage_usec") * 1000;
-    usage.cpu_system = field(path, "cpu.stat", "system_usec") * 1000;
-    usage.throttled = field(path, "cpu.stat", "nr_throttled");
-    usage.cache = field(path, "memory.stat", "inactive_file");
+    let names = ["usage_usec", "system_usec", "nr_periods", "nr_throttled"];
+    let [total, system, periods, throttled] = fields(path, "cpu.stat", names);
+    (usage.cpu, usage.cpu_system) = (total * 1000, system * 1000);
+    (usage.periods, usage.throttled) = (periods, throttled);
+    [usage.cache, usage.anonymous] = fields(path, "memory.stat", ["inactive_file", "anon"]);
     usage.memory = number(path, "memory.current").saturating_sub(usage.cache);
     usage.memory_limit = number(path, "memory.max");
     usage.pids = number(path, "pids.current");
