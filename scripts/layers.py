@@ -8,7 +8,7 @@ from pathlib import Path
 # The modules of each directory, lowest layer first. A module may use its own layer and those
 # before it. Every module of these directories must be listed.
 LAYERS = {
-    "agent/src": "host config < cluster < engine < distribution < session < api < server < daemon",
+    "agent/src": "host config < cluster < engine < distribution < session metrics < api < server < daemon",
     "agent/src/engine": "client_disconnect < node < container < task < standalone < build backup volume_steps < ops",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",

@@ -141,6 +141,12 @@ pub(crate) struct Arguments {
     /// Memory limit for each RUN step of a build, such as 2g [default: unlimited]
     #[arg(long, value_name = "SIZE")]
     build_memory: Option<String>,
+
+    /// Serve Prometheus metrics and service discovery at this address, such as 0.0.0.0:9323, over
+    /// HTTP without authentication [default: off]
+    #[arg(long, value_name = "ADDR:PORT")]
+    metrics_listen: Option<SocketAddr>,
+
     /// Expose the cluster registry at this address to clients such as docker and podman. Grant
     /// access with "ctl registry user add" [default: cluster nodes only]
     #[arg(long, value_name = "ADDR:PORT")]
@@ -205,6 +211,7 @@ struct ConfigFile {
     #[serde(default)]
     labels: Vec<String>,
     build_memory: Option<String>,
+    metrics_listen: Option<SocketAddr>,
     registry: Option<SocketAddr>,
     registry_cert: Option<PathBuf>,
     registry_key: Option<PathBuf>,
@@ -268,6 +275,8 @@ pub(crate) struct Config {
     pub(crate) build_memory: i64,
     /// Address at which the cluster registry is exposed to external clients.
     pub(crate) registry: Option<SocketAddr>,
+    /// Address of the Prometheus endpoint.
+    pub(crate) metrics_listen: Option<SocketAddr>,
     /// TLS certificate and key files of the cluster registry.
     pub(crate) registry_cert: Option<(PathBuf, PathBuf)>,
     pub(crate) log: String,
@@ -319,6 +328,7 @@ impl Arguments {
             generic_resources: generic_resources::parse(&generic_resources)?,
             labels: labels.iter().map(|label| parse_label(label)).collect::<anyhow::Result<_>>()?,
             build_memory: build_memory(self.build_memory.or(file.build_memory))?,
+            metrics_listen: self.metrics_listen.or(file.metrics_listen),
             registry: self.registry.or(file.registry),
             registry_cert: registry_cert(
                 self.registry_cert.or(file.registry_cert),

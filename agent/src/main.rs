@@ -7,6 +7,7 @@ mod daemon;
 mod distribution;
 mod engine;
 mod host;
+mod metrics;
 mod server;
 mod session;
 

@@ -176,6 +176,8 @@ async fn run_session(
     conflicts.mark_changed();
     let mut description = crate::host::describe(&node.generic_resources, &node.labels);
     description.volumes = volumes.borrow_and_update().clone();
+    let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
+    description.metrics_port = metrics.map_or(0, |address| address.port().into());
     description.host_routes =
         node.network.host_routes().await?.iter().map(ToString::to_string).collect();
     // Also keep the managers from allocating the node-local subnet.

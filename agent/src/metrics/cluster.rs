@@ -1,0 +1,67 @@
+//! The metrics that the leader exports about the cluster.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use shoal_core::orchestrator::counts;
+use shoal_core::store::{Service, Store};
+use shoal_proto::v1::NodeState;
+
+use super::page::Page;
+use super::task_events::TaskEvents;
+
+pub(super) fn write(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Result {
+    let nodes = store.nodes().map(|node| {
+        ([("node", &node.spec.name)], f64::from(node.status.state() == NodeState::Ready))
+    });
+    page.series("shoal_node_ready", "1 if the node sends heartbeats.", nodes)?;
+    services(page, store, events)?;
+    let pending = store.pending_tasks().count() as f64;
+    page.value("shoal_scheduler_pending_tasks", "Tasks that are waiting for a node.", pending)?;
+    let help = "Time from when a task may be scheduled until it has a node.";
+    page.metric("shoal_scheduler_latency_seconds", help, &events.scheduling)?;
+    backups(page, store)?;
+    let certificates = store.certificates().filter(|one| !one.unused).filter_map(|one| {
+        Some(([("host", &one.status.host)], one.status.not_after?.seconds as f64))
+    });
+    let name = "shoal_ingress_certificate_expiry_timestamp_seconds";
+    page.series(name, "Expiry of a host's certificate.", certificates)?;
+    let mut alerts = BTreeMap::new();
+    for alert in store.alerts() {
+        let labels = [("condition", alert.condition.name()), ("severity", alert.severity.name())];
+        *alerts.entry(labels).or_insert(0.0) += 1.0;
+    }
+    page.series("shoal_alerts_active", "Active built-in alerts.", alerts)
+}
+
+/// Returns the name of a service's stack, or an empty string.
+pub(super) fn stack_name<'a>(store: &'a Store, service: &Service) -> &'a str {
+    service.stack.and_then(|id| store.stack(id)).map_or("", |stack| stack.spec.name.as_str())
+}
+
+fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Result {
+    let (mut desired, mut running, mut restarts) = (Vec::new(), Vec::new(), Vec::new());
+    for service in store.services() {
+        let labels = [("stack", stack_name(store, service)), ("service", service.spec.name.as_str())];
+        let counts = counts(store, service);
+        desired.push((labels, counts.desired as f64));
+        running.push((labels, counts.running as f64));
+        restarts.push((labels, events.restarts(service.id) as f64));
+    }
+    page.series("shoal_service_replicas_desired", "Tasks that should be running.", desired)?;
+    page.series("shoal_service_replicas_running", "Tasks that are running.", running)?;
+    page.series("shoal_service_restarts_total", "Tasks replaced by the restart policy.", restarts)
+}
+
+fn backups(page: &mut Page<'_>, store: &Store) -> fmt::Result {
+    let volumes = store.volumes().filter(|volume| volume.backup.attempted_at.is_some());
+    let (mut succeeded, mut failed) = (BTreeMap::new(), BTreeMap::new());
+    for volume in volumes {
+        let labels = [("volume", &volume.name), ("node", &volume.node_name)];
+        succeeded.insert(labels, volume.backup.succeeded_at.unwrap_or_default().seconds as f64);
+        failed.insert(labels, f64::from(!volume.backup.error.is_empty()));
+    }
+    let help = "Start of the last successful backup, or 0 if every attempt failed.";
+    page.series("shoal_volume_backup_success_timestamp_seconds", help, succeeded)?;
+    page.series("shoal_volume_backup_failed", "1 if the last backup failed.", failed)
+}
