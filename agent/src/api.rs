@@ -11,6 +11,7 @@ pub(crate) use detached_call::DetachedCalls;
 pub(crate) use grpc::builds::BuildsApi;
 pub(crate) use grpc::containers::ContainersApi;
 pub(crate) use grpc::images::ImagesApi;
+pub(crate) use grpc::stats::StatsApi;
 pub(crate) use grpc::unlock::{LockApi, UnlockAttempt};
 pub(crate) use grpc::volumes::VolumesApi;
 pub(crate) use route::Router;

@@ -21,7 +21,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{
-    BuildsApi, ContainersApi, ImagesApi, LockApi, Router, UnlockAttempt, UserApi, VolumesApi,
+    BuildsApi, ContainersApi, ImagesApi, LockApi, Router, StatsApi, UnlockAttempt, UserApi,
+    VolumesApi,
 };
 use crate::cluster::address;
 use crate::cluster::managers::Managers;
@@ -35,11 +36,13 @@ use crate::engine::node::{
     HealthResults, Lease, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports, Restarts,
     Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
 };
+use crate::engine::ops::usage::UsageMonitor;
 use crate::engine::standalone::StandaloneContainers;
 use crate::engine::task::{Tasks, collect_garbage};
 use crate::engine::volume_steps::VolumeSteps;
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
+use crate::metrics::{self, Exporter};
 use crate::server::api_port::ApiPort;
 use crate::server::external_tls::{ListenerConfig, PortKind};
 use crate::server::registry;
@@ -63,6 +66,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     membership::check(&config)?;
     let listener = address::listen(&config).await?;
     let listen = listener.local_addr()?;
+    let metrics_listener = server::metrics::bind(config.metrics_listen).await?;
     let advertised = address::advertise(&config, listen);
     let address = advertised.borrow().clone();
     let identity = membership::establish(&config, &address).await?;
@@ -100,7 +104,9 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     node.images.set_peers(image_p2p::PeerClient::new(&node.leader_client, credentials.clone()));
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
-    let apis = server::Apis { builds, images, containers, volumes, blobs, lock };
+    let usage = UsageMonitor::open(standalone.clone());
+    let stats = StatsApi(usage.clone());
+    let apis = server::Apis { builds, images, containers, volumes, blobs, lock, stats };
     let handlers = apis.into_handlers().await;
     let router = Router::new(
         handlers.clone(),
@@ -127,6 +133,17 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     tasks.resume().await;
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     standalone.resume().await;
+    tokio::spawn(usage.clone().run());
+    if let Some(listener) = metrics_listener {
+        let exporter = Exporter::start(metrics::Sources {
+            node: node.clone(),
+            role: role.clone(),
+            usage: usage.clone(),
+            api_calls: metrics::ApiCalls::default(),
+            credentials: credentials.clone(),
+        });
+        tokio::spawn(server::metrics::serve(listener, exporter));
+    }
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
     let local_api = server::serve_local(socket, api.clone(), node.name.clone(), stop.clone());
@@ -168,6 +185,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, local_api).await;
     }
     commands.finish().await;
+    usage.save().await;
     if let Err(error) = node.images.flush().await {
         tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
     }
@@ -433,6 +451,7 @@ async fn open_node(
         fabric,
         generic_resources: config.generic_resources.clone(),
         labels: config.labels.clone(),
+        metrics_listen: config.metrics_listen,
         userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports: Ports::open(&statuses),

@@ -48,7 +48,7 @@ pub(crate) fn describe(
         generic_resources: generic_resources.to_vec(),
         volumes: Default::default(),
         volumes_outdated: false,
-metrics_port: 0,
+        metrics_port: 0,
         labels: labels.clone(),
     }
 }

@@ -83,7 +83,8 @@ impl Exporter {
         let (sample, dns, routes) = tokio::join!(usage.sample(), dns, usage.route_counters());
         let raft = role.running().map(|manager| manager.raft());
         let store = raft.as_ref().filter(|raft| raft.is_leader()).map(|raft| raft.store());
-        let certificate_expiry = credentials.borrow().as_ref().map(|own| own.current().expires_at());
+        let certificate_expiry =
+            credentials.borrow().as_ref().map(|own| own.current().expires_at());
         let snapshot = NodeSnapshot {
             node: node.clone(),
             sample: sample?,

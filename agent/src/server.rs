@@ -6,6 +6,7 @@ mod connection_limits;
 pub(crate) mod external_tls;
 mod handshake;
 mod idle_timeout;
+pub(crate) mod metrics;
 mod reflection;
 pub(crate) mod registry;
 
@@ -26,6 +27,7 @@ use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
+use shoal_proto::v1::stats_server::StatsServer;
 use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use shoal_rpc::auth::PeerAuth;
@@ -45,7 +47,8 @@ use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
 use crate::api::{
-    BuildsApi, ContainersApi, DetachedCalls, ImagesApi, LockApi, UserApi, VolumesApi, local_user,
+    BuildsApi, ContainersApi, DetachedCalls, ImagesApi, LockApi, StatsApi, UserApi, VolumesApi,
+    local_user,
 };
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
@@ -109,6 +112,7 @@ pub(crate) struct Apis {
     pub(crate) volumes: VolumesApi,
     pub(crate) blobs: BlobServer,
     pub(crate) lock: LockApi,
+    pub(crate) stats: StatsApi,
 }
 
 impl Apis {
@@ -122,6 +126,7 @@ impl Apis {
             .add_service(VolumeTransferServer::new(self.volumes.clone()))
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
+            .add_service(StatsServer::new(self.stats))
             .add_service(self.blobs)
             .add_service(health_service);
         reflection::add_routes(routes.into_axum_router()).into()
@@ -228,7 +233,7 @@ impl Service<Request<axum::body::Body>> for NodeRouter {
             // Both services authorize the request before any handler runs. Neither routes it to
             // another node: the sender has already chosen this one.
             match Method::lookup(request.uri().path()).map(|method| method.route) {
-                Ok(Route::Local | Route::Node | Route::Container(_)) => {
+                Ok(Route::Local | Route::Node | Route::Container(_) | Route::FanOut) => {
                     handlers.oneshot(request).await
                 }
                 Ok(Route::Manager | Route::Leader) => match role.current().await {

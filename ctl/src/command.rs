@@ -23,6 +23,7 @@ mod service;
 mod stack;
 mod system;
 mod tasks;
+mod usage;
 mod volume;
 
 use std::ffi::OsString;

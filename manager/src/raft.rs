@@ -389,7 +389,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
         activity,
         budget: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
         connected: Arc::default(),
-commit_durations: Histogram::new(exponential_buckets(0.001, 2.0, 13)),
+        commit_durations: Histogram::new(exponential_buckets(0.001, 2.0, 13)),
     })
 }
 

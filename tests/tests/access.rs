@@ -47,7 +47,9 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             !claims_user && matches!(client, Peer::Worker | Peer::Manager)
         }
         "Raft" => !claims_user && client == Peer::Manager,
-        "Control" | "Containers" | "Images" | "Builds" | "Volumes" => client == Peer::Manager,
+        "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
+            client == Peer::Manager
+        }
         "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
         "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),

@@ -19,9 +19,9 @@ mod layout;
 mod lease;
 pub(crate) mod peer_client;
 pub(crate) mod peer_denylist;
-pub(crate) mod pull_metrics;
 #[cfg(test)]
 pub(crate) mod power_loss_tests;
+pub(crate) mod pull_metrics;
 mod retained_layers;
 mod snapshot;
 mod staging;
@@ -93,7 +93,7 @@ pub(crate) struct Inner {
     /// Serializes evictions.
     pub(crate) evictions: tokio::sync::Mutex<()>,
     pub(crate) pulls: Pulls,
-pub(crate) pull_metrics: PullMetrics,
+    pub(crate) pull_metrics: PullMetrics,
     pub(crate) layers: Layers,
     /// Layers that are being packed for peers.
     pub(crate) packs: SingleFlight<Digest, Result<bool, ImageError>, ()>,
@@ -139,7 +139,7 @@ impl ImageStore {
                 registries: Arc::new(Registries::new(registries)),
                 evictions: tokio::sync::Mutex::default(),
                 pulls: Pulls::new(),
-pull_metrics: PullMetrics::default(),
+                pull_metrics: PullMetrics::default(),
                 layers: Layers::new(),
                 packs: SingleFlight::new(),
                 pushed_blobs: Mutex::default(),

@@ -142,7 +142,7 @@ impl Proxy {
         let (supervisor, inherited) =
             Supervisor::adopt(setup.clone(), config_rx, done_tx, version).await;
         let (counter_requests, requests) = mpsc::channel(1);
-tokio::spawn(supervisor.run(requests));
+        tokio::spawn(supervisor.run(requests));
         Ok(Self {
             setup,
             sockets: Sockets::adopt(inherited),
@@ -156,7 +156,7 @@ tokio::spawn(supervisor.run(requests));
             names: Arc::default(),
             is_configured: false,
             config,
-counter_requests,
+            counter_requests,
             done,
         })
     }

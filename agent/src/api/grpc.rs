@@ -5,6 +5,7 @@
 pub(super) mod builds;
 pub(super) mod containers;
 pub(super) mod images;
+pub(super) mod stats;
 mod status;
 pub(super) mod unlock;
 mod volume_transfer;

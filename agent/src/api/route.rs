@@ -4,6 +4,7 @@
 
 mod container_router;
 mod control;
+mod fan_out;
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -22,6 +23,7 @@ use tower::Service;
 
 use self::container_router::ContainerRouter;
 use self::control::Control;
+use self::fan_out::FanOut;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::RoleHandle;
 use crate::engine::standalone::StandaloneContainers;
@@ -31,6 +33,7 @@ use crate::engine::standalone::StandaloneContainers;
 pub(crate) struct Router {
     nodes: ContainerRouter,
     control: Control,
+    fan_out: FanOut,
 }
 
 impl Router {
@@ -43,10 +46,8 @@ impl Router {
         credentials: watch::Receiver<Option<Credentials>>,
     ) -> Self {
         let control = Control::new(role.clone(), managers.clone(), containers.node().name.clone());
-        Self {
-            nodes: ContainerRouter::new(handlers, containers, role, managers, credentials),
-            control,
-        }
+        let nodes = ContainerRouter::new(handlers, containers, role, managers, credentials);
+        Self { fan_out: FanOut::new(nodes.clone()), nodes, control }
     }
 
     async fn route(self, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -58,6 +59,7 @@ impl Router {
         match method.route {
             Route::Local | Route::Node => Ok(self.nodes.serve_local(request).await),
             Route::Container(field) => self.nodes.serve(method.name, field, request).await,
+            Route::FanOut => self.fan_out.serve(method.name, request).await,
             Route::Manager | Route::Leader => Ok(self.control.serve(request).await),
         }
     }

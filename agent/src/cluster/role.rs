@@ -9,7 +9,7 @@ use anyhow::Context;
 use shoal_core::store::Store;
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_manager::keys::{self, UnlockKey};
-use shoal_manager::raft::{BootstrapMode, DataKey};
+use shoal_manager::raft::{BootstrapMode, DataKey, Raft};
 use shoal_manager::{LeaderProxy, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::Payload;
 use shoal_proto::{NodeId, PayloadId};
@@ -64,6 +64,11 @@ impl RunningManager {
         self.manager.store()
     }
 
+    /// Returns a handle to this manager's Raft member.
+    pub(crate) fn raft(&self) -> Raft {
+        self.manager.raft()
+    }
+
     /// Waits until the store satisfies `done` or the manager stops.
     pub(crate) async fn wait_until(&self, done: impl Fn(&Store) -> bool) {
         self.manager.store_until(done).await;
@@ -104,6 +109,11 @@ impl RoleHandle {
         let _ = self.current.subscribe().wait_for(|now| !matches!(now, Role::Manager(_))).await;
     }
 
+    /// Returns a receiver that is notified when the role changes.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Role> {
+        self.current.subscribe()
+    }
+
     pub(crate) fn lock(&self) {
         self.current.send_replace(Role::Locked);
     }
@@ -127,7 +137,8 @@ impl RoleHandle {
         self.running().map(|running| running.key.clone())
     }
 
-    fn running(&self) -> Option<Arc<RunningManager>> {
+    /// Returns the local manager, if one is running.
+    pub(crate) fn running(&self) -> Option<Arc<RunningManager>> {
         match &*self.current.borrow() {
             Role::Manager(running) => Some(Arc::clone(running)),
             Role::Unknown | Role::Locked | Role::Worker => None,

@@ -19,7 +19,7 @@ mod volume;
 mod writable_dirs;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     pub(crate) generic_resources: Vec<GenericResource>,
     /// Engine labels from the agent's configuration.
     pub(crate) labels: BTreeMap<String, String>,
+    /// Address of the Prometheus endpoint, if it is enabled.
+    pub(crate) metrics_listen: Option<SocketAddr>,
     pub(crate) userns: UsernsPolicy,
     pub(crate) reports: Reports,
     pub(crate) health_results: HealthResults,

@@ -9,6 +9,7 @@ mod directory_size;
 mod disk_usage;
 mod error;
 mod images;
+pub(crate) mod usage;
 mod volumes;
 
 pub(crate) use builds::BuildOps;

@@ -42,7 +42,8 @@ pub(super) fn stack_name<'a>(store: &'a Store, service: &Service) -> &'a str {
 fn services(page: &mut Page<'_>, store: &Store, events: &TaskEvents) -> fmt::Result {
     let (mut desired, mut running, mut restarts) = (Vec::new(), Vec::new(), Vec::new());
     for service in store.services() {
-        let labels = [("stack", stack_name(store, service)), ("service", service.spec.name.as_str())];
+        let labels =
+            [("stack", stack_name(store, service)), ("service", service.spec.name.as_str())];
         let counts = counts(store, service);
         desired.push((labels, counts.desired as f64));
         running.push((labels, counts.running as f64));

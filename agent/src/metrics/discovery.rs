@@ -88,10 +88,15 @@ fn task_group(
         host(node).to_owned()
     } else {
         let mut attachments = task.networks.iter();
-        attachments.find(|one| network.is_none_or(|id| id == one.network))?.address.addr().to_string()
+        attachments
+            .find(|one| network.is_none_or(|id| id == one.network))?
+            .address
+            .addr()
+            .to_string()
     };
     // An invalid port becomes 0, so that the mistake shows as a failing target.
-    let port: u16 = label(service, "prometheus.io/port").map_or(80, |port| port.parse().unwrap_or(0));
+    let port: u16 =
+        label(service, "prometheus.io/port").map_or(80, |port| port.parse().unwrap_or(0));
     let mut labels = BTreeMap::from([
         ("stack", stack_name(store, service).to_owned()),
         ("service", service.spec.name.clone()),
@@ -99,7 +104,9 @@ fn task_group(
         ("node", node.spec.name.clone()),
         ("__meta_shoal_task_id", task.id.to_string()),
     ]);
-    for (name, source) in [("__metrics_path__", "prometheus.io/path"), ("__scheme__", "prometheus.io/scheme")] {
+    for (name, source) in
+        [("__metrics_path__", "prometheus.io/path"), ("__scheme__", "prometheus.io/scheme")]
+    {
         labels.extend(label(service, source).map(|value| (name, value.to_owned())));
     }
     Some(TargetGroup { targets: [format!("{address}:{port}")], labels })

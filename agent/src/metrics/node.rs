@@ -35,7 +35,11 @@ impl NodeSnapshot {
         page.series("shoal_node_info", "Identity of the agent. Always 1.", [(labels, 1.0)])?;
         if let Some(expiry) = self.certificate_expiry {
             let name = "shoal_node_certificate_expiry_timestamp_seconds";
-            page.value(name, "Expiry of the node's certificate.", timestamp(expiry).seconds as f64)?;
+            page.value(
+                name,
+                "Expiry of the node's certificate.",
+                timestamp(expiry).seconds as f64,
+            )?;
         }
         host(page, &self.sample.host)?;
         containers::write(page, &self.sample.containers)?;
@@ -113,7 +117,9 @@ fn ingress(page: &mut Page<'_>, routes: &[RouteStats]) -> fmt::Result {
         let buckets: Vec<(f64, u64)> = bounds.zip(route.latency_buckets).collect();
         let (sum, count) = (route.latency_sum.as_secs_f64(), route.latency_buckets.iter().sum());
         let labels = route_labels(route);
-        family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+        family
+            .encode_family(&labels)?
+            .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
     }
     Ok(())
 }

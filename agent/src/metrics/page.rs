@@ -54,7 +54,12 @@ impl Page<'_> {
     }
 
     /// Writes a metric that is updated as events happen.
-    pub(super) fn metric(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {
+    pub(super) fn metric(
+        &mut self,
+        name: &str,
+        help: &str,
+        metric: &impl EncodeMetric,
+    ) -> fmt::Result {
         let name = name.strip_suffix("_total").unwrap_or(name);
         metric.encode(self.family(name, help, metric.metric_type())?)
     }
@@ -91,7 +96,8 @@ mod tests {
     #[test]
     fn label_values_cannot_inject_series() {
         let mut text = String::new();
-        let write = |page: &mut Page<'_>| page.series("a_total", "A.", [([("b", "\"} 1\nc")], 2.0)]);
+        let write =
+            |page: &mut Page<'_>| page.series("a_total", "A.", [([("b", "\"} 1\nc")], 2.0)]);
         render(&mut text, Some("m1".to_owned()), write).unwrap();
         let lines: Vec<_> = text.lines().collect();
         assert!(lines.len() == 3 && lines[1] == "# TYPE a_total counter", "{text}");

@@ -35,7 +35,7 @@ const NOT_FOUND: &str = "not found; valid paths: /metrics, /discovery/nodes, /di
 
 /// Binds the metrics port, if there is an address for it.
 pub(crate) async fn bind(address: Option<SocketAddr>) -> anyhow::Result<Option<TcpListener>> {
-let Some(address) = address else { return Ok(None) };
+    let Some(address) = address else { return Ok(None) };
     TcpListener::bind(address).await.map(Some).with_context(|| {
         format!("cannot serve metrics on {address}; choose another address with --metrics-listen")
     })
@@ -74,7 +74,9 @@ async fn respond(exporter: Arc<Exporter>, uri: Uri) -> Response {
     match uri.path() {
         "/metrics" => match exporter.scrape().await {
             Ok(text) => ([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response(),
-            Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}\n")).into_response(),
+            Err(error) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}\n")).into_response()
+            }
         },
         "/discovery/nodes" => targets(discovery::nodes(exporter.role()).await),
         "/discovery/tasks" => {

@@ -1,11 +1,26 @@
-//! Implements `--all-nodes`, which runs a command on each node in sequence.
+//! Implements `--all-nodes`. The agent merges listings. Commands that change a node or print a
+//! report for it run on each node in sequence.
 
 use std::process::ExitCode;
 
-use shoal_proto::v1::{ListNodesRequest, NodeState};
+use shoal_proto::v1::{ListNodesRequest, NodeError, NodeState};
+use shoal_rpc::client::ALL_NODES;
 
 use crate::client::Client;
 use crate::ui::output;
+
+/// Returns the `node` field of a listing request.
+pub(crate) fn selector(is_all: bool) -> String {
+    if is_all { ALL_NODES.to_owned() } else { String::new() }
+}
+
+/// Prints the nodes that are missing from a listing. Returns failure if there are any.
+pub(crate) fn report(errors: &[NodeError]) -> ExitCode {
+    for NodeError { node_name, message, .. } in errors {
+        output::note(format!("warning: node {node_name} is not included: {message}"));
+    }
+    if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
 
 /// Runs `work` locally, or on every ready node if `is_all` is set. A failure on one node does not
 /// stop the others.

@@ -227,7 +227,7 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
 pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
     Ok(match kind {
         "CONTAINER" => {
-            let request = ListContainersRequest { all: true, sizes: false };
+            let request = ListContainersRequest { all: true, sizes: false, ..Default::default() };
             let found = client.containers.list_containers(request).await?.into_inner().containers;
             // Offer service containers by slot name, which outlives the task ID.
             let called = |name: &str, task: &str| {
@@ -242,7 +242,10 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             found.into_iter().flat_map(|one| one.tags).collect()
         }
         "VOLUME" => {
-            let found = client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?;
+            let found = client
+                .volumes
+                .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
+                .await?;
             found.into_inner().volumes.into_iter().map(|one| one.name).collect()
         }
         "NETWORK" => {

@@ -246,18 +246,15 @@ pub(super) fn short_id(id: &str, no_trunc: bool) -> String {
 }
 
 pub(super) async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
-    all_nodes::for_each_node(client, args.all_nodes, async |client| ls_node(client, &args).await)
-        .await
-}
-
-async fn ls_node(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
-    let mut images =
-        client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
+    let node = all_nodes::selector(args.all_nodes);
+    let request = ListImagesRequest { node, ..ListImagesRequest::default() };
+    let listed = client.images.list_images(request.clone()).await?.into_inner();
+    let mut images = listed.images;
     let named = args.name.clone().map(|value| Filter { key: filter::REFERENCE, value });
     filter::retain_matching(&args.filter, &mut images)?;
     let labels = filter::labels(&args.filter);
     if !labels.is_empty() {
-        let request = ListImagesRequest { labels };
+        let request = ListImagesRequest { labels, ..request };
         let labelled = client.images.list_images(request).await?.into_inner().images;
         images.retain(|image| labelled.iter().any(|one| one.id == image.id));
     }
@@ -272,8 +269,11 @@ async fn ls_node(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     if args.digests {
         shown.insert(2, "Digest");
     }
+    if args.all_nodes {
+        shown.push("Node");
+    }
     args.ids.print(Table { headers: HEADERS, shown: &shown }, &rows, &images)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(all_nodes::report(&listed.node_errors))
 }
 
 const HEADERS: &[(&str, &str)] = &[
@@ -288,6 +288,7 @@ const HEADERS: &[(&str, &str)] = &[
     ("Containers", "CONTAINERS"),
     ("SharedSize", "SHARED SIZE"),
     ("UniqueSize", "UNIQUE SIZE"),
+    ("Node", "NODE"),
 ];
 
 /// Returns one table row per name of the image.
@@ -307,6 +308,7 @@ fn rows(image: &ImageSummary, no_trunc: bool, with_digests: bool) -> Vec<Row> {
             "Containers": "N/A",
             "SharedSize": "N/A",
             "UniqueSize": "N/A",
+            "Node": &image.node_name,
         };
         Row::new(&id, fields)
     };

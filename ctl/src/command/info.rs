@@ -112,7 +112,7 @@ pub(super) async fn info(
     output_format: &FormatArgs,
 ) -> anyhow::Result<ExitCode> {
     let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    let request = ListContainersRequest { all: true, sizes: false };
+    let request = ListContainersRequest { all: true, sizes: false, ..Default::default() };
     let containers = client.containers.list_containers(request).await?.into_inner().containers;
     let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
     let shown = docker_info(&info, &containers, images.len());

@@ -20,6 +20,7 @@ use shoal_proto::v1::{
 use tonic::Status;
 
 use super::tasks::{self, TaskListing};
+use super::usage::UsageArgs;
 use super::{ListArgs, inspect};
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
@@ -36,6 +37,13 @@ pub(crate) enum Command {
     Inspect(Inspect),
     /// List current and past tasks on one or more nodes
     Ps(Ps),
+    /// Display the live CPU, memory, network and disk usage of the nodes
+    Stats {
+        /// Node name or ID, or "self" [default: all nodes]
+        node: Option<String>,
+        #[command(flatten)]
+        args: UsageArgs,
+    },
     /// Update a node's availability, role or labels
     Update(Update),
     /// Give a rejoined or restored host the volumes, name and labels of its former node
@@ -165,6 +173,10 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let request = |node| ListTasksRequest { node, ..ListTasksRequest::default() };
             let requests = nodes.into_iter().map(request).collect();
             tasks::list(client, requests, &listing).await
+        }
+        Command::Stats { node, args } => {
+            let node = resolve_self(client, node.unwrap_or_default()).await?;
+            args.show_nodes(client, node).await
         }
         Command::Drain(args) => drain::run(client, args).await,
         Command::Update(update) => {

@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use super::logs::{self, LogArgs};
 use super::tasks::{self, TaskListing};
+use super::usage::UsageArgs;
 use super::{ListArgs, service};
 use crate::cli::suggest;
 use crate::client::Client;
@@ -61,6 +62,13 @@ pub(crate) enum Command {
         stack: String,
         #[command(flatten)]
         args: service::Ls,
+    },
+    /// Display the live resource usage of a stack's services, summed over all nodes
+    Stats {
+        /// Stack name [default: all services]
+        stack: Option<String>,
+        #[command(flatten)]
+        args: UsageArgs,
     },
     /// Fetch the logs of all tasks in a stack
     Logs {
@@ -124,6 +132,9 @@ pub(super) async fn run(
                 }
                 listed => listed,
             }
+        }
+        Command::Stats { stack, args } => {
+            args.show_services(client, stack.unwrap_or_default()).await
         }
         Command::Logs { stack, args } => {
             logs::show(client, LogsRequest { stack, ..LogsRequest::default() }, &args).await

@@ -194,7 +194,12 @@ fn generate_name() -> String {
 }
 
 async fn list(client: &mut Client) -> anyhow::Result<Vec<Volume>> {
-    Ok(client.volumes.list_volumes(ListVolumesRequest { sizes: false }).await?.into_inner().volumes)
+    Ok(client
+        .volumes
+        .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
+        .await?
+        .into_inner()
+        .volumes)
 }
 
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {

@@ -18,6 +18,7 @@ use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::lock_client::LockClient;
 use shoal_proto::v1::secrets_client::SecretsClient;
 use shoal_proto::v1::stacks_client::StacksClient;
+use shoal_proto::v1::stats_client::StatsClient;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use tonic::{Request, Status};
 
@@ -33,6 +34,8 @@ pub use self::transport::Transport;
 
 /// Metadata key that selects, by name or ID, the node that serves a per-node call.
 pub const TARGET_NODE_KEY: &str = "shoal-target-node";
+/// Value of a request's `node` field that selects every node.
+pub const ALL_NODES: &str = "*";
 /// Maximum response size in bytes, sized for listings of a large cluster.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
@@ -61,6 +64,8 @@ pub struct Client {
     pub containers: ContainersClient<Transport>,
     /// The node's volumes.
     pub volumes: VolumesClient<Transport>,
+    /// Resource usage and route traffic.
+    pub stats: StatsClient<Transport>,
     /// The gRPC service for builds on this node.
     pub builds: BuildsClient<Transport>,
 }
@@ -85,6 +90,7 @@ impl Client {
             images: client!(ImagesClient),
             containers: client!(ContainersClient),
             volumes: client!(VolumesClient),
+            stats: client!(StatsClient),
             builds: client!(BuildsClient),
             transport,
         }

@@ -31,19 +31,19 @@ pub enum Route {
     Node,
     /// Like [`Self::Node`], but by default on the node that runs the target container.
     Container(TargetField),
+    /// On each node that the request selects. The receiving node merges the responses.
+    FanOut,
     /// By the manager on the receiving node.
     Manager,
     /// By the Raft leader.
     Leader,
 }
 
-/// The field of the first request message that names the target containers.
+/// The field of the first request message that names the target container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetField {
     /// Field 1, a string.
     Single,
-    /// Field 1, a repeated string.
-    Repeated,
     /// Field 1 of the stream header, which is itself field 1.
     Header,
 }

@@ -1113,6 +1113,9 @@ pub struct NodeDescription {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Port at which other hosts can scrape the agent's Prometheus metrics, or 0 if they cannot.
+    #[prost(uint32, tag = "140")]
+    pub metrics_port: u32,
     /// Log driver of containers that do not name one.
     #[prost(string, tag = "150")]
     pub log_driver: ::prost::alloc::string::String,
@@ -6309,7 +6312,7 @@ pub mod stats_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns current resource usage. Takes up to a second, because rates need two samples.
+        /// Returns current resource usage. Rates cover the 1 to 15 seconds since each node's last sample.
         pub async fn get_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageRequest>,
@@ -6396,7 +6399,7 @@ pub mod stats_server {
     /// Generated trait containing gRPC methods that should be implemented for use with StatsServer.
     #[async_trait]
     pub trait Stats: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns current resource usage. Takes up to a second, because rates need two samples.
+        /// Returns current resource usage. Rates cover the 1 to 15 seconds since each node's last sample.
         async fn get_usage(
             &self,
             request: tonic::Request<super::GetUsageRequest>,

@@ -142,7 +142,8 @@ async fn pull_with_retries(
         tokio::time::sleep(RETRY_INTERVAL).await;
         pulled = once().await;
     }
-    if matches!(pulled, Err(ImageError::DiskFull { .. })) && store.reclaim_space().await?.freed > 0 {
+    if matches!(pulled, Err(ImageError::DiskFull { .. })) && store.reclaim_space().await?.freed > 0
+    {
         pulled = once().await;
     }
     if pulled.is_ok() {

@@ -111,9 +111,8 @@ impl ServerState {
         let mut replies = SendBatch::new(&late.socket);
         for (query, client) in queries.iter() {
             if !limiter.admits(client.ip(), now) {
-increment(&self.counters.rate_limited);
-} else if let Some(response) = answer_datagram(late, query, client, self, &names)
-            {
+                increment(&self.counters.rate_limited);
+            } else if let Some(response) = answer_datagram(late, query, client, self, &names) {
                 replies.add(client, &response);
             }
         }
@@ -203,12 +202,15 @@ fn answer_datagram(
     names: &Arc<DnsConfig>,
 ) -> Option<Vec<u8>> {
     match answer::answer(&names.zones, client.ip(), query, true) {
-        Answer::Response(response) => {increment(&source.counters.local); Some(response)}
+        Answer::Response(response) => {
+            increment(&source.counters.local);
+            Some(response)
+        }
         Answer::Ignore => None,
         Answer::Forward => {
             let Some(own) = source.fd_quota.try_acquire(client.ip(), 1) else {
                 increment(&source.counters.rate_limited);
-return answer::server_failure(query);
+                return answer::server_failure(query);
             };
             let (source, names, late) = (source.clone(), Arc::clone(names), Arc::clone(late));
             let query = query.to_vec();
@@ -271,7 +273,10 @@ async fn serve_stream(
 async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
     let names = source.names.borrow().clone();
     match answer::answer(&names.zones, client.ip(), query, false) {
-        Answer::Response(response) => {increment(&source.counters.local); Some(response)}
+        Answer::Response(response) => {
+            increment(&source.counters.local);
+            Some(response)
+        }
         Answer::Forward => forward(source, &names, client, query, false).await,
         Answer::Ignore => None,
     }
@@ -289,7 +294,7 @@ async fn forward(
     let own = names.zones.resolvers(client.ip());
     if own.is_empty() && !names.zones.has_external_access(client.ip()) {
         increment(&source.counters.local);
-return answer::no_such_name(query);
+        return answer::no_such_name(query);
     }
     let servers = match own {
         [] => source.forwarder.host_servers(&names.resolv_conf),

@@ -136,10 +136,10 @@ impl Server {
                 }
                 (SET_DNS, _) => self.dns.update(serde_json::from_slice(&frame.payload)?),
                 (SET_LISTENERS, _) => self.listen(serde_json::from_slice(&frame.payload)?).await?,
-(GET_COUNTERS, _) => {
-protocol::send(agent, OK, &serde_json::to_vec(self.dns.counters())?).await?;
-continue;
-}
+                (GET_COUNTERS, _) => {
+                    protocol::send(agent, OK, &serde_json::to_vec(self.dns.counters())?).await?;
+                    continue;
+                }
                 (DRAIN, _) => {
                     self.stop_listening().await;
                     // The agent may not wait for the response.

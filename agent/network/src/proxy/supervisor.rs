@@ -11,8 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::ProxyOptions;
 use super::config::Config;
-use super::dns::DnsCounters;
 use super::control_conn::ControlConn;
+use super::dns::DnsCounters;
 
 /// Time after which an unresponsive proxy is considered hung. On a busy host it may not be
 /// scheduled for seconds.

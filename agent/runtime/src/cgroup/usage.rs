@@ -86,9 +86,13 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
             usage.cpu = number(path, "cpuacct.usage");
             usage.cpu_system = number(path, "cpuacct.usage_sys");
         }
-        "cpu" => {[usage.periods, usage.throttled] = fields(path, "cpu.stat", ["nr_periods", "nr_throttled"]);}
+        "cpu" => {
+            [usage.periods, usage.throttled] =
+                fields(path, "cpu.stat", ["nr_periods", "nr_throttled"]);
+        }
         "memory" => {
-            [usage.cache, usage.anonymous] = fields(path, "memory.stat", ["total_inactive_file", "total_rss"]);
+            [usage.cache, usage.anonymous] =
+                fields(path, "memory.stat", ["total_inactive_file", "total_rss"]);
             usage.memory = number(path, "memory.usage_in_bytes").saturating_sub(usage.cache);
             usage.memory_limit = number(path, "memory.limit_in_bytes");
         }

@@ -14,7 +14,7 @@ use prost::Message;
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_manager::ca::Credentials;
-use shoal_proto::v1::{ContainerStatsRequest, ErrorReason, TaskState};
+use shoal_proto::v1::{ErrorReason, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::dial::{node_endpoint, root_cause};
@@ -46,9 +46,9 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct ContainerRouter {
     local: Routes,
-    standalone: StandaloneContainers,
-    role: RoleHandle,
-    managers: Managers,
+    pub(super) standalone: StandaloneContainers,
+    pub(super) role: RoleHandle,
+    pub(super) managers: Managers,
     credentials: watch::Receiver<Option<Credentials>>,
 }
 
@@ -69,7 +69,7 @@ struct StreamStart {
 /// Returns the container names in the target field of `message`.
 fn target_names(field: TargetField, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
     Ok(match field {
-        TargetField::Single | TargetField::Repeated => ContainerNames::decode(message)?.names,
+        TargetField::Single => ContainerNames::decode(message)?.names,
         TargetField::Header => StreamStart::decode(message)?.header.unwrap_or_default().names,
     })
 }
@@ -86,20 +86,16 @@ fn with_targets(
         TargetField::Header => {
             StreamStart { header: Some(ContainerNames { names: ids }) }.encode_to_vec()
         }
-        TargetField::Repeated => {
-            let request = ContainerStatsRequest::decode(message)?;
-            return Ok(ContainerStatsRequest { containers: ids, ..request }.encode_to_vec());
-        }
     };
     Ok([message, &more].concat())
 }
 
 /// A task that a container name resolved to.
-struct ResolvedTask {
-    task: Task,
-    node_id: NodeId,
+pub(super) struct ResolvedTask {
+    pub(super) task: Task,
+    pub(super) node_id: NodeId,
     /// Name of the task's node.
-    node: String,
+    pub(super) node: String,
     /// Address of the task's node, or `None` if the task is local.
     address: Option<String>,
 }
@@ -203,7 +199,7 @@ impl ContainerRouter {
     }
 
     /// Checks that all containers are local, because a worker cannot look up others.
-    fn check_local(&self, names: &[String]) -> Result<(), Status> {
+    pub(super) fn check_local(&self, names: &[String]) -> Result<(), Status> {
         for name in names {
             if let Err(StandaloneError::Missing(name)) = self.standalone.target(name) {
                 let managers = self.managers.addresses().join(", ");
@@ -217,7 +213,7 @@ impl ContainerRouter {
         Ok(())
     }
 
-    fn find(&self, store: &Store, name: &str) -> Result<Option<ResolvedTask>, Status> {
+    pub(super) fn find(&self, store: &Store, name: &str) -> Result<Option<ResolvedTask>, Status> {
         let name = name.trim_start_matches('/');
         if self.standalone.find_exact(name).is_some() {
             return Ok(None);
@@ -351,13 +347,15 @@ async fn wait_for_replacement(manager: &RunningManager, before: &Task) {
     let _ = tokio::time::timeout(RESTART_TIMEOUT, manager.wait_until(is_back)).await;
 }
 
-fn prefixed(message: &[u8]) -> Bytes {
+pub(super) fn prefixed(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
     [&[0][..], &length.to_be_bytes(), message].concat().into()
 }
 
 /// Reads the first gRPC message. Also returns any bytes read beyond it.
-async fn read_first_message(body: &mut BodyDataStream) -> Result<(Bytes, Bytes), Status> {
+pub(super) async fn read_first_message(
+    body: &mut BodyDataStream,
+) -> Result<(Bytes, Bytes), Status> {
     let mut read = BytesMut::new();
     loop {
         if let Some(prefix) = read.first_chunk::<PREFIX_LEN>() {
@@ -405,13 +403,5 @@ mod tests {
         let rewritten = AttachRequest::decode(&*rewritten).unwrap();
         let header = AttachHeader { container: "id".to_owned(), ..header };
         assert_eq!(rewritten.part, Some(Part::Header(header)));
-
-        let containers = vec!["a".to_owned(), "b".to_owned()];
-        let stats = ContainerStatsRequest { containers: containers.clone(), stream: true };
-        let message = stats.encode_to_vec();
-        assert_eq!(target_names(TargetField::Repeated, &message).unwrap(), containers);
-        let rewritten = with_targets(TargetField::Repeated, &message, id()).unwrap();
-        let rewritten = ContainerStatsRequest::decode(&*rewritten).unwrap();
-        assert_eq!(rewritten, ContainerStatsRequest { containers: id(), stream: true });
     }
 }

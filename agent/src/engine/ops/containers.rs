@@ -320,7 +320,7 @@ impl ContainerOps {
                 inspect::add_size(self.node(), container, &caller).await;
             }
         }
-        Ok(ListContainersResponse { containers })
+        Ok(ListContainersResponse { containers, ..Default::default() })
     }
 
     pub(crate) fn get_node_network(

@@ -19,11 +19,13 @@ pub(crate) async fn disk_usage(
     ops: &ContainerOps,
     caller: Caller,
 ) -> Result<DiskUsageResponse, OpError> {
-    let request = ListContainersRequest { all: true, sizes: true };
+    let request = ListContainersRequest { all: true, sizes: true, ..Default::default() };
     let containers = ops.list_containers(request, caller.clone()).await?.containers;
     let volume_ops = VolumeOps::new(ops.standalone.clone());
-    let volumes =
-        volume_ops.list_volumes(ListVolumesRequest { sizes: true }, caller).await?.volumes;
+    let volumes = volume_ops
+        .list_volumes(ListVolumesRequest { sizes: true, ..Default::default() }, caller)
+        .await?
+        .volumes;
     let (images, image_total) =
         image_usage(&ImageOps::new(ops.standalone.clone()), &containers).await?;
     let build_cache = builds::cache_entries(ops.standalone.node()).await?;

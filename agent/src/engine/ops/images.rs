@@ -65,6 +65,7 @@ fn to_proto(image: ImageSummary) -> v1::ImageSummary {
         created: image.created.map(timestamp),
         size: image.size,
         platform: Some(image.platform.into()),
+        ..v1::ImageSummary::default()
     }
 }
 
@@ -76,6 +77,7 @@ fn summary(image: &shoal_image::Image) -> v1::ImageSummary {
         created: None,
         size: image.size,
         platform: Some(image.platform.clone().into()),
+        ..v1::ImageSummary::default()
     }
 }
 
@@ -299,7 +301,7 @@ impl ImageOps {
         };
         let images = images?;
         let images = images.into_iter().map(to_proto).collect();
-        Ok(v1::ListImagesResponse { images })
+        Ok(v1::ListImagesResponse { images, ..Default::default() })
     }
 
     pub(crate) async fn remove_image(

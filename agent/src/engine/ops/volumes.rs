@@ -73,7 +73,7 @@ impl VolumeOps {
                     !caller.is_disconnected()
                 });
             }
-            Ok(v1::ListVolumesResponse { volumes })
+            Ok(v1::ListVolumesResponse { volumes, ..Default::default() })
         })
         .await
     }
@@ -152,10 +152,10 @@ fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume
         anonymous: volume.is_anonymous,
         used_by: users_of(&volume.name, users),
         name: volume.name,
-        size: 0,
         copy_id: volume.copy_id,
         stale: volume.is_stale,
         services: volume.services,
+        ..v1::Volume::default()
     }
 }
 

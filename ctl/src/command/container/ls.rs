@@ -103,7 +103,7 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     // Computing sizes is slow, so do it only if they are displayed.
     let sizes = args.size || args.ids.listing.format.has_field("Size");
     // List all containers, because `before` and `since` may name a stopped container.
-    let request = ListContainersRequest { all: true, sizes };
+    let request = ListContainersRequest { all: true, sizes, ..Default::default() };
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
     resolve_network_filters(client, &mut filters, &shown).await;
     let built = ancestor::find_descendants(client, &filters, &shown).await;

@@ -10,6 +10,7 @@ use shoal_proto::v1::{
     ContainerStatsEntry, ContainerStatsRequest, ContainerSummary, ListContainersRequest,
 };
 
+use crate::cli::all_nodes;
 use crate::client::Client;
 use crate::command::Listing;
 use crate::stream_resume::{should_reconnect, with_retry};
@@ -30,15 +31,23 @@ pub(crate) struct Stats {
     /// Show all containers (default shows only running)
     #[arg(short, long)]
     all: bool,
-    /// Container names or IDs [default: all running containers]
+    /// Show the containers of every node
+    #[arg(long)]
+    all_nodes: bool,
+    /// Container names or IDs [default: all running containers on this node]
     #[arg(value_name = "CONTAINER")]
     containers: Vec<String>,
 }
 
 pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<ExitCode> {
-    let request =
-        ContainerStatsRequest { containers: args.containers.clone(), stream: !args.no_stream };
+    let request = ContainerStatsRequest {
+        containers: args.containers.clone(),
+        stream: !args.no_stream,
+        node: all_nodes::selector(args.all_nodes),
+    };
     let mut samples = client.containers.container_stats(request.clone()).await?.into_inner();
+    let shown = [TABLE.shown, if args.all_nodes { &["Node"] } else { &[] }].concat();
+    let mut code = ExitCode::SUCCESS;
     loop {
         let sample = tokio::select! {
             sample = samples.message() => sample,
@@ -46,7 +55,7 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
         };
         let mut sample = match sample {
             Ok(Some(sample)) => sample,
-            Ok(None) => return Ok(ExitCode::SUCCESS),
+            Ok(None) => return Ok(code),
             // The agent stopped but the containers are still running, so reconnect.
             Err(status) if request.stream && should_reconnect(&status) => {
                 let call = async || client.containers.container_stats(request.clone()).await;
@@ -59,28 +68,36 @@ pub(super) async fn run(client: &mut Client, args: Stats) -> anyhow::Result<Exit
             Err(status) => return Err(status.into()),
         };
         if args.all && args.containers.is_empty() {
-            add_stopped(client, &mut sample.containers).await?;
+            add_stopped(client, request.node.clone(), &mut sample.containers).await?;
         }
         if !args.no_stream && io::stdout().is_terminal() {
             // Clear the screen and move the cursor to the top.
             write!(io::stdout(), "\x1b[2J\x1b[H")?;
         }
         let rows: Vec<Row> = sample.containers.iter().map(|one| row(one, &args)).collect();
-        args.listing.print(TABLE, &rows, &sample.containers)?;
+        args.listing.print(Table { shown: &shown, ..TABLE }, &rows, &sample.containers)?;
+        code = all_nodes::report(&sample.node_errors);
     }
 }
 
 /// Adds zero-usage entries for stopped containers.
 async fn add_stopped(
     client: &mut Client,
+    node: String,
     entries: &mut Vec<ContainerStatsEntry>,
 ) -> anyhow::Result<()> {
-    let request = ListContainersRequest { all: true, sizes: false };
+    let request = ListContainersRequest { all: true, sizes: false, node };
     let all = client.containers.list_containers(request).await?.into_inner().containers;
     for one in all {
         if entries.iter().all(|entry| entry.id != one.id) {
-            let ContainerSummary { id, name, .. } = one;
-            entries.push(ContainerStatsEntry { id, name, ..ContainerStatsEntry::default() });
+            let ContainerSummary { id, name, node_id, node_name, .. } = one;
+            entries.push(ContainerStatsEntry {
+                id,
+                name,
+                node_id,
+                node_name,
+                ..ContainerStatsEntry::default()
+            });
         }
     }
     Ok(())
@@ -97,6 +114,7 @@ const TABLE: Table<'_> = Table {
         ("NetIO", "NET I/O"),
         ("BlockIO", "BLOCK I/O"),
         ("PIDs", "PIDS"),
+        ("Node", "NODE"),
     ],
     shown: &["ID", "Name", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs"],
 };
@@ -119,6 +137,7 @@ fn row(entry: &ContainerStatsEntry, args: &Stats) -> Row {
         "NetIO": pair(entry.received_bytes, entry.sent_bytes),
         "BlockIO": pair(entry.read_bytes, entry.written_bytes),
         "PIDs": entry.pids.to_string(),
+        "Node": &entry.node_name,
     };
     Row::new(id, fields)
 }

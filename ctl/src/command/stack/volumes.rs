@@ -115,7 +115,11 @@ impl StackVolumes {
                 false => None,
             };
             if let Some(reachable) = &mut client {
-                match reachable.volumes.list_volumes(ListVolumesRequest { sizes: false }).await {
+                match reachable
+                    .volumes
+                    .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
+                    .await
+                {
                     Ok(listed) => {
                         volumes = listed.into_inner().volumes;
                         volumes.retain(|volume| self.owns(volume));

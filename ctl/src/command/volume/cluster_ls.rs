@@ -3,23 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeState, Volume, VolumeState,
+    ClusterVolume, ListNodesRequest, ListVolumesRequest, NodeError, Volume, VolumeState,
 };
-use tokio::task::JoinSet;
+use shoal_rpc::client::ALL_NODES;
 
 use super::{Ls, backup, matches, records};
 use crate::client::Client;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
-
-/// How long a node may take to measure its volumes.
-const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const TABLE: Table<'_> = Table {
     headers: &[
@@ -65,38 +61,36 @@ pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-/// Queries all nodes concurrently. Returns their volumes by node ID.
+/// Returns the volumes of all nodes by node ID.
 async fn list_nodes(client: &mut Client) -> anyhow::Result<BTreeMap<String, NodeVolumes>> {
-    let mut queries = JoinSet::new();
-    for node in client.list(ListNodesRequest::default()).await? {
-        let client = client.clone();
-        queries.spawn(async move {
-            let listed = match node.status.unwrap_or_default().state() {
-                NodeState::Ready => list_node(&client, &node.id).await,
-                _ => None,
-            };
-            let (name, is_reachable) = (node.spec.unwrap_or_default().name, listed.is_some());
-            if !is_reachable {
-                output::note(format!("warning: cannot reach node {name}; showing its last report"));
-            }
+    let members = client.list(ListNodesRequest::default()).await?;
+    let request = ListVolumesRequest { sizes: true, node: ALL_NODES.to_owned() };
+    let listed = client.volumes.list_volumes(request).await?.into_inner();
+    let mut nodes = BTreeMap::new();
+    for node in members {
+        let name = node.spec.unwrap_or_default().name;
+        let error = listed.node_errors.iter().find(|error| error.node_id == node.id);
+        let mut volumes = Vec::new();
+        if let Some(NodeError { message, .. }) = error {
+            output::note(format!(
+                "warning: cannot reach node {name}; showing its last report ({message})"
+            ));
             let reported = node.description.unwrap_or_default().volumes.into_iter();
             let reported = reported.filter(|(name, copy)| !copy.removed && !name.starts_with('/'));
-            let reported = reported.map(|(name, copy)| Volume {
+            volumes.extend(reported.map(|(name, copy)| Volume {
                 copy_id: copy.copy_id,
                 stale: copy.stale,
                 ..named(name)
-            });
-            let volumes = listed.unwrap_or_else(|| reported.collect());
-            (node.id, NodeVolumes { name, is_reachable, volumes })
-        });
+            }));
+        }
+        nodes.insert(node.id, NodeVolumes { name, is_reachable: error.is_none(), volumes });
     }
-    Ok(queries.join_all().await.into_iter().collect())
-}
-
-async fn list_node(client: &Client, node: &str) -> Option<Vec<Volume>> {
-    let mut client = client.for_node(node);
-    let listed = client.volumes.list_volumes(ListVolumesRequest { sizes: true });
-    Some(tokio::time::timeout(NODE_TIMEOUT, listed).await.ok()?.ok()?.into_inner().volumes)
+    for volume in listed.volumes {
+        if let Some(node) = nodes.get_mut(&volume.node_id) {
+            node.volumes.push(volume);
+        }
+    }
+    Ok(nodes)
 }
 
 fn named(name: String) -> Volume {

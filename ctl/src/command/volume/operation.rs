@@ -151,7 +151,11 @@ async fn count_bytes(
 
 async fn size(client: &Client, node: &str, names: &[String]) -> anyhow::Result<u64> {
     let mut node = client.for_node(node);
-    let listed = node.volumes.list_volumes(ListVolumesRequest { sizes: true }).await?.into_inner();
+    let listed = node
+        .volumes
+        .list_volumes(ListVolumesRequest { sizes: true, ..Default::default() })
+        .await?
+        .into_inner();
     let volumes = listed.volumes.iter().filter(|volume| names.contains(&volume.name));
     Ok(volumes.fold(0, |total, volume| volume.size.saturating_add(total)))
 }

@@ -4,8 +4,8 @@ use shoal_proto::v1::UserRole;
 
 use super::Method;
 use super::Permission::{self, Join, LocalOperator, Operator};
-use super::Route::{self, Container, Leader, Local, Manager, Node};
-use super::TargetField::{Header, Repeated, Single};
+use super::Route::{self, Container, FanOut, Leader, Local, Manager, Node};
+use super::TargetField::{Header, Single};
 
 /// The methods of each service.
 pub(super) const SERVICES: &[(&str, &[Method])] = &[
@@ -24,6 +24,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Raft", RAFT),
     ("shoal.v1.Stacks", STACKS),
     ("shoal.v1.Secrets", SECRETS),
+    ("shoal.v1.Stats", STATS),
     ("shoal.v1.Tokens", TOKENS),
     ("shoal.v1.VolumeTransfer", VOLUME_TRANSFER),
     ("shoal.v1.Volumes", VOLUMES),
@@ -64,7 +65,7 @@ const CONTAINERS: &[Method] = &[
     rpc("ConnectNetwork", Operator, Container(Single)),
     rpc("DisconnectNetwork", Operator, Container(Single)),
     rpc("WaitContainer", Operator, Container(Single)).cancel_on_disconnect(),
-    rpc("ListContainers", Operator, Node),
+    rpc("ListContainers", Operator, FanOut),
     rpc("PruneContainers", Operator, Node),
     rpc("DiskUsage", Operator, Node),
     rpc("InspectContainer", Operator, Container(Single)),
@@ -73,7 +74,7 @@ const CONTAINERS: &[Method] = &[
     rpc("ExecContainer", Operator, Container(Header)).raw_bytes(),
     rpc("ForwardPort", Operator, Container(Header)).raw_bytes(),
     rpc("TopContainer", Operator, Container(Single)),
-    rpc("ContainerStats", Operator, Container(Repeated)),
+    rpc("ContainerStats", Operator, FanOut),
     rpc("GetNodeNetwork", Operator, Node),
     rpc("WatchNode", Operator, Node),
     // The response has one path per changed file.
@@ -159,7 +160,7 @@ const IMAGES: &[Method] = &[
     rpc("CreateImageIndex", Operator, Node).cancel_on_disconnect(),
     rpc("PushImage", Operator, Node),
     rpc("ImportImage", Operator, Node),
-    rpc("ListImages", Operator, Node),
+    rpc("ListImages", Operator, FanOut),
     rpc("RemoveImage", Operator, Node),
     rpc("TagImage", Operator, Node),
     rpc("InspectImage", Operator, Node),
@@ -198,6 +199,12 @@ const STACKS: &[Method] = &[
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 
+const STATS: &[Method] = &[
+    rpc("GetUsage", Operator, FanOut).viewer().cancel_on_disconnect(),
+    rpc("GetUsageHistory", Operator, FanOut).viewer().cancel_on_disconnect(),
+    rpc("GetRouteTraffic", Operator, FanOut).viewer().cancel_on_disconnect(),
+];
+
 const TOKENS: &[Method] = &[
     rpc("CreateToken", Operator, Leader),
     rpc("ListTokens", Operator, Manager),
@@ -218,7 +225,7 @@ const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).
 
 const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
-    rpc("ListVolumes", Operator, Node),
+    rpc("ListVolumes", Operator, FanOut),
     rpc("ListMountChanges", Operator, Node),
     rpc("ReadSnapshots", Operator, Node).cancel_on_disconnect(),
     rpc("InspectVolume", Operator, Node),

@@ -1,7 +1,6 @@
 //! Container resource usage, sampled once or every second.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::{Duration, Instant};
 
 use shoal_proto::v1::{
@@ -10,6 +9,7 @@ use shoal_proto::v1::{
 use shoal_runtime::Usage;
 
 use super::{ContainerOps, inspect};
+use crate::engine::ops::usage::{host_memory, process_traffic};
 use crate::engine::ops::{OpError, OpStream};
 use crate::engine::standalone::StandaloneContainers;
 
@@ -34,7 +34,7 @@ pub(super) fn stream(
             // The CPU percentage needs two samples.
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let containers = sample(&standalone, &chosen, &mut samples).await;
-            yield Ok(ContainerStatsResponse { containers });
+            yield Ok(ContainerStatsResponse { containers, node_errors: Vec::new() });
             if !request.stream {
                 return;
             }
@@ -56,7 +56,7 @@ async fn sample(
         wanted
             .map(|one| {
                 let pid = one.state.as_ref().map_or(0, |state| state.pid);
-                let (usage, network) = (runtime.usage(&one.id), network(pid));
+                let (usage, network) = (runtime.usage(&one.id), process_traffic(pid));
                 (one, Instant::now(), usage, network)
             })
             .collect::<Vec<_>>()
@@ -85,7 +85,7 @@ fn entry(
         cpu_percent,
         memory_bytes: usage.memory,
         memory_limit_bytes: match usage.memory_limit {
-            0 => host_memory(),
+            0 => host_memory().0,
             limit => limit,
         },
         received_bytes,
@@ -93,27 +93,6 @@ fn entry(
         read_bytes: usage.devices.iter().map(|device| device.read).sum(),
         written_bytes: usage.devices.iter().map(|device| device.written).sum(),
         pids: usage.pids,
+        ..ContainerStatsEntry::default()
     }
-}
-
-fn host_memory() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kilobytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
-    kilobytes.unwrap_or(0) * 1024
-}
-
-/// Returns the bytes received and sent on a process's non-loopback interfaces. Returns zeros for
-/// PID 0.
-fn network(pid: u32) -> (u64, u64) {
-    let text = fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let interfaces = text.lines().filter_map(|line| line.split_once(':'));
-    let mut sum = (0, 0);
-    for (_, counts) in interfaces.filter(|(name, _)| name.trim() != "lo") {
-        let fields: Vec<u64> =
-            counts.split_whitespace().map(|text| text.parse().unwrap_or(0)).collect();
-        sum.0 += fields.first().copied().unwrap_or(0);
-        sum.1 += fields.get(8).copied().unwrap_or(0);
-    }
-    sum
 }

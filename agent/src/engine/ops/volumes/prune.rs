@@ -23,7 +23,9 @@ impl VolumeOps {
     ) -> Result<PruneVolumesResponse, OpError> {
         let dry_run = request.dry_run;
         let is_selected = selector(request)?;
-        let listed = self.list_volumes(ListVolumesRequest { sizes: true }, caller.clone()).await?;
+        let listed = self
+            .list_volumes(ListVolumesRequest { sizes: true, ..Default::default() }, caller.clone())
+            .await?;
         let mut response = PruneVolumesResponse::default();
         for volume in listed.volumes.into_iter().filter(is_selected) {
             if caller.is_disconnected() {

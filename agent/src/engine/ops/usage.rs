@@ -1,0 +1,169 @@
+//! Measures this node's resource usage and keeps its history.
+//!
+//! Everything here is local to the node, and nothing is written to Raft.
+
+mod history;
+mod procfs;
+mod rates;
+mod sample;
+pub(crate) mod traffic;
+mod volume_sizes;
+mod window;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use prost::Message as _;
+use shoal_ingress::proxy::RouteStats;
+use shoal_proto::v1;
+
+use self::history::{FINE, History};
+pub(crate) use self::procfs::HostSample;
+pub(super) use self::procfs::{host_memory, process_traffic};
+pub(crate) use self::rates::{add_service_usage, add_usage};
+pub(crate) use self::sample::{ContainerSample, Sample};
+use self::traffic::RecentCounters;
+use self::volume_sizes::VolumeSize;
+pub(crate) use self::window::Window;
+use super::OpError;
+use crate::engine::standalone::StandaloneContainers;
+
+/// Shortest interval over which rates are computed. More frequent requests share a result.
+const MIN_RATE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between saves of the history, and so the most that a crash can lose.
+const SAVE_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// How long to wait for the counters of the ingress proxy.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Samples the node's usage periodically and on request. Clones share state.
+#[derive(Clone)]
+pub(crate) struct UsageMonitor(Arc<Shared>);
+
+struct Shared {
+    standalone: StandaloneContainers,
+    history_file: PathBuf,
+    history: Mutex<History>,
+    /// The last sample, and the usage during the interval that it ended.
+    latest: tokio::sync::Mutex<Option<(Arc<Sample>, v1::GetUsageResponse)>>,
+    volumes: Mutex<Arc<Vec<VolumeSize>>>,
+    routes: Mutex<RecentCounters>,
+}
+
+impl UsageMonitor {
+    /// Loads the saved history. An unreadable history counts as empty.
+    pub(crate) fn open(standalone: StandaloneContainers) -> Self {
+        let history_file = standalone.node().data_dir.join("usage-history");
+        let saved = std::fs::read(&history_file).unwrap_or_default();
+        Self(Arc::new(Shared {
+            standalone,
+            history_file,
+            history: Mutex::new(History::decode(saved.as_slice()).unwrap_or_default()),
+            latest: tokio::sync::Mutex::default(),
+            volumes: Mutex::default(),
+            routes: Mutex::default(),
+        }))
+    }
+
+    /// Records the history and measures the volumes. Never returns.
+    pub(crate) async fn run(self) {
+        let publish = |sizes| *lock(&self.0.volumes) = Arc::new(sizes);
+        tokio::join!(self.record(), volume_sizes::watch(self.0.standalone.node(), publish));
+    }
+
+    async fn record(&self) {
+        let (mut previous, mut saved_at) = (None::<Arc<Sample>>, Instant::now());
+        loop {
+            if let Ok((sample, _)) = self.refresh().await
+                && let Some(previous) = previous.replace(Arc::clone(&sample))
+            {
+                let usage = rates::between(&previous, &sample);
+                // The sample ends the interval that it describes.
+                let time = unix_seconds(SystemTime::now()) - FINE.step / 2;
+                lock(&self.0.history).record(time, &usage);
+            }
+            if let Some(routes) = self.route_counters().await {
+                lock(&self.0.routes).push(Instant::now(), routes);
+            }
+            if saved_at.elapsed() >= SAVE_INTERVAL {
+                saved_at = Instant::now();
+                self.save().await;
+            }
+            tokio::time::sleep(until_next_interval()).await;
+        }
+    }
+
+    /// Writes the history to disk, so that it survives a restart of the agent.
+    pub(crate) async fn save(&self) {
+        let shared = Arc::clone(&self.0);
+        let saved = tokio::task::spawn_blocking(move || {
+            let bytes = lock(&shared.history).encode_to_vec();
+            shoal_files::atomic::replace_unsynced(&shared.history_file, bytes)
+        });
+        if let Ok(Err(error)) = saved.await {
+            tracing::warn!(%error, "cannot save the usage history");
+        }
+    }
+
+    /// Reads the current counters of the host and its containers.
+    pub(crate) async fn sample(&self) -> Result<Sample, OpError> {
+        let (standalone, volumes) = (self.0.standalone.clone(), lock(&self.0.volumes).clone());
+        Ok(tokio::task::spawn_blocking(move || Sample::read(&standalone, volumes)).await?)
+    }
+
+    async fn refresh(&self) -> Result<(Arc<Sample>, v1::GetUsageResponse), OpError> {
+        let mut latest = self.0.latest.lock().await;
+        if let Some(recent) = latest.as_ref()
+            && recent.0.taken_at.elapsed() < MIN_RATE_INTERVAL
+        {
+            return Ok(recent.clone());
+        }
+        let sample = Arc::new(self.sample().await?);
+        let previous = latest.as_ref().map_or(&sample, |(previous, _)| previous);
+        let usage = rates::between(previous, &sample);
+        Ok(latest.insert((sample, usage)).clone())
+    }
+
+    /// Returns the usage of the host and of each service since the previous sample.
+    pub(crate) async fn current(&self) -> Result<v1::GetUsageResponse, OpError> {
+        Ok(self.refresh().await?.1)
+    }
+
+    /// Returns this node's share of a time series.
+    pub(crate) fn history(
+        &self,
+        request: &v1::GetUsageHistoryRequest,
+    ) -> Result<v1::GetUsageHistoryResponse, OpError> {
+        let mut window = Window::new(request, SystemTime::now())?;
+        lock(&self.0.history).read(&request.stack, &request.service, &mut window);
+        Ok(window.into_response())
+    }
+
+    /// Returns the counters of the ingress routes, or `None` if the proxy does not respond.
+    pub(crate) async fn route_counters(&self) -> Option<Vec<RouteStats>> {
+        tokio::time::timeout(PROXY_TIMEOUT, self.0.standalone.node().ingress.stats()).await.ok()
+    }
+
+    /// Returns the recent traffic of the ingress routes on this node.
+    pub(crate) async fn route_traffic(&self) -> Vec<v1::RouteTraffic> {
+        let current = self.route_counters().await.unwrap_or_default();
+        lock(&self.0.routes).traffic(Instant::now(), &current)
+    }
+}
+
+/// Returns the time until the next multiple of the history's step, so that all nodes measure the
+/// same intervals.
+fn until_next_interval() -> Duration {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let step = FINE.step.unsigned_abs();
+    let next = ((now + MIN_RATE_INTERVAL).as_secs() / step + 1) * step;
+    Duration::from_secs(next).saturating_sub(now)
+}
+
+fn unix_seconds(time: SystemTime) -> i64 {
+    shoal_proto::api::time::timestamp(time).seconds
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,98 @@
+//! One reading of the counters of the host and its running containers.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use shoal_proto::Timestamp;
+use shoal_proto::v1::{ContainerRecord, ContainerSpec, ContainerStatus, Task, TaskState};
+use shoal_runtime::Usage;
+
+use super::procfs::{HostSample, Interface, process_interfaces};
+use super::volume_sizes::VolumeSize;
+use crate::engine::node::Node;
+use crate::engine::standalone::StandaloneContainers;
+use crate::engine::task;
+
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Maximum number of interfaces per container. With `NET_ADMIN`, a container can create any number.
+const MAX_INTERFACES: usize = 64;
+
+/// The node's counters at one instant.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(super) taken_at: Instant,
+    pub(crate) host: HostSample,
+    pub(crate) containers: Vec<ContainerSample>,
+    /// The most recently measured volume sizes.
+    pub(crate) volumes: Arc<Vec<VolumeSize>>,
+}
+
+/// The counters of a running container. `stack`, `service` and `slot` are empty for a standalone
+/// container.
+#[derive(Debug, Default)]
+pub(crate) struct ContainerSample {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) image: String,
+    pub(crate) stack: String,
+    pub(crate) service: String,
+    pub(crate) slot: String,
+    pub(crate) started_at: Timestamp,
+    pub(crate) cgroup: Usage,
+    /// Empty if the container shares a network namespace, whose traffic is counted for its owner.
+    pub(crate) interfaces: Vec<Interface>,
+}
+
+impl Sample {
+    /// Reads all counters. Blocks on file I/O.
+    pub(super) fn read(standalone: &StandaloneContainers, volumes: Arc<Vec<VolumeSize>>) -> Self {
+        let node = standalone.node();
+        let tasks = task::all(node).into_iter().filter_map(|task| read_task(node, &task));
+        let others = standalone.all().into_iter();
+        let others = others.filter_map(|container| read_standalone(node, &container.record()));
+        Self {
+            taken_at: Instant::now(),
+            host: HostSample::read(&node.data_dir),
+            containers: tasks.chain(others).collect(),
+            volumes,
+        }
+    }
+}
+
+fn read_task(node: &Node, task: &Task) -> Option<ContainerSample> {
+    let status = node.statuses.status(&task.id)?;
+    let spec = task.spec.as_ref()?.container.as_ref()?;
+    let is_running = matches!(status.state(), TaskState::Starting | TaskState::Running);
+    (is_running && status.pid != 0).then(|| ContainerSample {
+        name: task::name(task),
+        stack: spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
+        service: task.service_name.clone(),
+        slot: task.slot.to_string(),
+        started_at: status.since.unwrap_or_default(),
+        ..read_container(node, &task.id, spec, status.pid)
+    })
+}
+
+fn read_standalone(node: &Node, record: &ContainerRecord) -> Option<ContainerSample> {
+    let (state, config) = (record.state.as_ref()?, record.config.as_ref()?);
+    let spec = config.spec.as_ref()?;
+    let is_running = matches!(state.status(), ContainerStatus::Running | ContainerStatus::Paused);
+    is_running.then(|| ContainerSample {
+        name: config.name.clone(),
+        started_at: state.started_at.unwrap_or_default(),
+        ..read_container(node, &record.id, spec, state.pid)
+    })
+}
+
+fn read_container(node: &Node, id: &str, spec: &ContainerSpec, pid: u32) -> ContainerSample {
+    let mut interfaces =
+        if spec.network_mode.is_empty() { process_interfaces(pid) } else { Vec::new() };
+    interfaces.truncate(MAX_INTERFACES);
+    ContainerSample {
+        id: id.to_owned(),
+        image: spec.image.split('@').next().unwrap_or_default().to_owned(),
+        cgroup: node.runtime.usage(id),
+        interfaces,
+        ..ContainerSample::default()
+    }
+}
