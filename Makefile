@@ -17,7 +17,7 @@ help:
 	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
 	@echo "make docs          build the documentation site in target/book"
-	@echo "make docs-generate regenerate the CLI reference and the Compose support matrix"
+	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
 	@echo "make bench         run the benchmarks, against Docker if it is installed"
 	@echo "make proto         regenerate the Rust code for the .proto files"
 	@echo "make picture       render the README's terminal picture from the running demo"

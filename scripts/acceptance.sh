@@ -20,6 +20,12 @@ if [[ $(rclone serve s3 --help 2>/dev/null) != *--auth-key* ]]; then
     say "installing rclone"
     micromamba create -q -y -p "$PWD/target/rclone" --override-channels -c conda-forge 'rclone>=1.65'
 fi
+PATH=$PWD/target/grpcurl/bin:$PATH
+if ! command -v grpcurl >/dev/null; then
+    command -v micromamba >/dev/null || fail "grpcurl is required: put it on PATH, or install micromamba"
+    say "installing grpcurl"
+    micromamba create -q -y -p "$PWD/target/grpcurl" --override-channels -c conda-forge grpcurl
+fi
 examples/images/pack.sh target/test-images etcd router
 
 [ $# -gt 0 ] || set -- ""

@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Regenerates the CLI reference and the Compose support matrix. With --check, changes nothing and
-# fails if they are out of date.
+# Regenerates the API and CLI references and the Compose support matrix. With --check, changes
+# nothing and fails if they are out of date.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_to_build
 need python3 python3
+npm_install agent/dashboard/web
+scripts/docs-api.py "$@"
 bless=1
 [ "${1:-}" != --check ] || bless=0
 # --workspace selects the same features as `make test`, so the two share one build.

@@ -11,6 +11,9 @@ need python3 python3
 scripts/layers.py
 say "documentation links"
 scripts/docs-links.py
+say "buf lint"
+npm_install agent/dashboard/web
+buf lint proto
 say "cargo fmt"
 cargo fmt --all --check
 say "checking that the demo and the tests share one build"

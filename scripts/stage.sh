@@ -26,3 +26,5 @@ mkdir -p "$share"/man/man{1,8} "$share"/{bash-completion/completions,zsh/site-fu
 "$built/ctl" completion zsh >"$share/zsh/site-functions/_ctl"
 "$built/ctl" completion fish >"$share/fish/vendor_completions.d/ctl.fish"
 gzip -9 -n -f "$share"/man/man[18]/*
+install -D -m 644 proto/proto/shoal/v1/*.proto -t "$share/shoal/proto/shoal/v1"
+install -D -m 644 examples/python-client/{client.py,compose.yml,requirements.txt} -t "$share/shoal/python-client"

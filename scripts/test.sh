@@ -18,6 +18,14 @@ need_sshd
 cargo_tool nextest 0.9.148 || say "cargo-nextest is not available; running the tests sequentially"
 
 mkdir -p target/test-images
+grpc=target/test-images/python-grpc
+if ! cmp -s examples/python-client/requirements.txt $grpc/requirements.txt; then
+    need pip3 python3-pip
+    say "installing the Python gRPC client"
+    rm -rf $grpc
+    pip3 install -q --no-compile --target $grpc -r examples/python-client/requirements.txt grpcio-reflection==1.86.0
+    cp examples/python-client/requirements.txt $grpc
+fi
 # Download the test images in the background.
 examples/images/pack.sh target/test-images >target/test-images/log 2>&1 &
 images=$!

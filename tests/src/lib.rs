@@ -4,6 +4,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // tests
 
 mod agent;
+pub mod api_client;
 mod api_port;
 pub mod bench_stats;
 pub mod builder;

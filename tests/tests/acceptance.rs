@@ -3,6 +3,7 @@
 
 mod backup_faults;
 mod gateways;
+mod grpcurl;
 mod move_faults;
 mod peer_crash;
 mod platforms;

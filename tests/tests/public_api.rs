@@ -1,1 +1,5 @@
 //! The public API: remote access, roles, watches and deploys from source.
+
+pub(crate) mod guide;
+mod requests;
+mod watch;

@@ -1,0 +1,88 @@
+//! Helpers for tests and benchmarks that call the gRPC API directly.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::watch_event::Object;
+use shoal_proto::v1::{self, WatchRequest, WatchResponse};
+use shoal_rpc::client::{Client, ReadConsistency};
+use tonic::{Status, Streaming};
+
+use crate::Agent;
+
+/// Opens a new connection to the agent's socket.
+pub async fn connect(agent: &Agent) -> Client {
+    let host = format!("unix://{}", agent.socket().display());
+    shoal_rpc::client::connect(&host, ReadConsistency { stale: false }).await.unwrap()
+}
+
+/// Creates a service whose tasks stay pending. Each has about `spec_bytes` of environment.
+pub async fn create_pending_service(client: &Client, name: &str, replicas: u64, spec_bytes: usize) {
+    let env = (0..30).map(|number| format!("V{number}={}", "x".repeat(spec_bytes / 30))).collect();
+    let constraints = vec!["node.labels.absent==true".to_owned()];
+    let spec = v1::ServiceSpec {
+        name: name.to_owned(),
+        labels: [("tier".to_owned(), "pending".to_owned())].into(),
+        mode: Some(v1::ServiceMode {
+            mode: Some(Mode::Replicated(v1::ReplicatedMode { replicas })),
+        }),
+        task: Some(v1::TaskSpec {
+            container: Some(v1::ContainerSpec {
+                image: "busybox".into(),
+                env,
+                ..Default::default()
+            }),
+            placement: Some(v1::Placement { constraints, ..Default::default() }),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let request = v1::CreateServiceRequest { spec: Some(spec), ..Default::default() };
+    client.control.clone().create_service(request).await.unwrap();
+}
+
+/// A copy of the cluster's objects, maintained as the API guide describes.
+pub struct Mirror {
+    /// The objects by ID.
+    pub objects: BTreeMap<String, Object>,
+    request: WatchRequest,
+    stream: Streaming<WatchResponse>,
+}
+
+impl Mirror {
+    /// Starts a watch.
+    pub async fn open(client: &Client, request: WatchRequest) -> Self {
+        let stream = client.control.clone().watch(request.clone()).await.unwrap().into_inner();
+        Self { objects: BTreeMap::new(), request, stream }
+    }
+
+    /// Continues from the last synced response, on the manager of `client`.
+    pub async fn resume(&mut self, client: &Client) {
+        self.stream = Self::open(client, self.request.clone()).await.stream;
+    }
+
+    /// Applies responses until one is synced, and returns them. Safe to cancel.
+    ///
+    /// # Errors
+    /// Returns the error that ended the stream.
+    pub async fn sync(&mut self) -> Result<Vec<WatchResponse>, Status> {
+        let mut responses = Vec::<WatchResponse>::new();
+        while !responses.last().is_some_and(|response| response.synced) {
+            let response = self.stream.message().await?.expect("a watch ends with an error");
+            if response.reset {
+                self.objects.clear();
+            }
+            if response.reset || response.synced {
+                self.request.resume_token.clone_from(&response.resume_token);
+            }
+            for event in response.events.clone() {
+                match event.object {
+                    Some(object) => self.objects.insert(event.id, object),
+                    None => self.objects.remove(&event.id),
+                };
+            }
+            responses.push(response);
+        }
+        Ok(responses)
+    }
+}
