@@ -1,0 +1,83 @@
+//! Checks who gets through the gateway. The browser tests cover the calls themselves.
+
+use axum::body::{Body, to_bytes};
+use axum::response::Response;
+use http::{Request, StatusCode};
+use tonic::{Code, Status};
+use tower::ServiceExt;
+
+use super::*;
+
+const OWN: [(&str, &str); 2] = [("host", "127.0.0.1:7000"), ("origin", "http://127.0.0.1:7000")];
+const CALL: &str = "/api/shoal.v1.Control/GetInfo";
+
+/// Returns a dashboard whose API fails each call with `Aborted` and the call's header names.
+fn dashboard(access: Access) -> Router {
+    let api = Transport::from_fn(|request| {
+        let names: Vec<_> = request.headers().keys().map(|name| name.as_str()).collect();
+        std::future::ready(Err(Status::aborted(names.join(" "))))
+    });
+    router(api, access)
+}
+
+async fn send(dashboard: &Router, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+    let request = Request::builder().method(method).uri(path).header("content-type", "application/grpc-web");
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    dashboard.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap()).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_link_logs_in_once_and_a_call_needs_both_cookie_and_key() {
+    let links = LoginLinks::default();
+    let dashboard = dashboard(Access::Link(links.clone()));
+    let login = format!(r#"{{"token":"{}"}}"#, links.issue().unwrap().split_once('=').unwrap().1);
+    let (head, body) = send(&dashboard, "POST", "/api/login", &OWN, &login).await.into_parts();
+    assert_eq!(send(&dashboard, "POST", "/api/login", &OWN, &login).await.status(), StatusCode::UNAUTHORIZED);
+
+    let (cookie, attributes) = head.headers["set-cookie"].to_str().unwrap().split_once(';').unwrap();
+    assert!(attributes.contains("HttpOnly; SameSite=Strict"));
+    let body: serde_json::Value = serde_json::from_slice(&to_bytes(body, 1000).await.unwrap()).unwrap();
+    let (cookie, key) = (("cookie", cookie), ("shoal-session-key", body["key"].as_str().unwrap()));
+    let call = async |headers: &[(&str, &str)]| {
+        let response = send(&dashboard, "POST", CALL, &[&OWN, headers].concat(), "").await;
+        Status::from_header_map(response.headers()).unwrap()
+    };
+    assert_eq!(call(&[cookie, key, ("shoal-user", "root")]).await.message(), "content-type te");
+
+    let origin = origin::Origin { is_https: false, authority: OWN[0].1.parse().unwrap() };
+    let forged = session::start(&origin, "guess".to_owned()).unwrap();
+    for headers in [&[][..], &[cookie], &[key], &[("cookie", &forged.0), (key.0, &forged.1)]] {
+        assert_eq!(call(headers).await.code(), Code::Unauthenticated);
+    }
+    send(&dashboard, "POST", "/api/logout", &[OWN, [cookie, key]].concat(), "").await;
+    assert_eq!(call(&[cookie, key]).await.code(), Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn other_origins_and_hosts_are_rejected() {
+    let dashboard = dashboard(Access::Link(LoginLinks::default()));
+    let (other_port, upgrade) = (("origin", "http://127.0.0.1:8080"), ("upgrade", "websocket"));
+    for (method, headers) in [
+        ("POST", &[OWN[0]][..]),
+        ("POST", &[OWN[0], other_port]),
+        ("GET", &[OWN[0], upgrade]),
+        ("GET", &[OWN[0], upgrade, other_port]),
+        ("POST", &[("host", "evil.test:7000"), ("origin", "http://evil.test:7000")]),
+    ] {
+        let status = send(&dashboard, method, CALL, headers, "").await.status();
+        assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn views_get_the_application_with_a_content_security_policy() {
+    let dashboard = dashboard(Access::Token);
+    let page = send(&dashboard, "GET", "/stacks/shop", &[OWN[0], ("accept-encoding", "br, gzip")], "").await;
+    let header = |name: &str| page.headers()[name].to_str().unwrap();
+    assert_eq!(header("content-encoding"), "gzip");
+    assert!(header("content-security-policy").contains("script-src 'self';"));
+    let again = send(&dashboard, "GET", "/", &[OWN[0], ("if-none-match", header("etag"))], "").await;
+    assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
+    let outside = send(&dashboard, "GET", "/assets/../Cargo.toml", &[OWN[0]], "").await;
+    assert_eq!(outside.status(), StatusCode::NOT_FOUND);
+}
