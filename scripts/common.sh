@@ -8,6 +8,12 @@ fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 # first.
 demo=${SHOAL_DEMO_DIR:-/var/lib/shoal-demo}
 
+stop_demo_dashboard() {
+    local pid
+    pid=$(as_root cat "$demo/dashboard.pid" 2>/dev/null) || return 0
+    if as_root grep -qz "^unix://$demo/" "/proc/$pid/cmdline" 2>/dev/null; then as_root kill "$pid"; fi
+}
+
 # Runs a command as root.
 as_root() {
     if [ "$(id -u)" = 0 ]; then

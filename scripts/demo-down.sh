@@ -10,6 +10,7 @@ if ! [ -e "$dir" ]; then
     exit 0
 fi
 [ -x "$agent" ] || cargo build -p shoal-agent
+stop_demo_dashboard
 pid=$(as_root cat "$dir/pid" 2>/dev/null || true)
 if [ -n "$pid" ] && as_root grep -qz "^$dir/data" "/proc/$pid/cmdline" 2>/dev/null; then
     say "stopping the agent"

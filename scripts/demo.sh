@@ -59,6 +59,17 @@ as_root env PORT="$port" "$ctl" --host "$SHOAL_HOST" stack deploy -f examples/he
 say "sending three requests"
 for _ in 1 2 3; do curl -fsS -m 5 "http://127.0.0.1:$port/whoami"; done
 demo_ctl stack ps hello
+
+stop_demo_dashboard
+# The link grants admin access, so only root may read the file.
+as_root sh -c "umask 077; : >'$dir/link'
+    setsid '$ctl' --host '$SHOAL_HOST' dashboard >'$dir/link' 2>'$dir/dashboard.log' </dev/null & echo \$! >'$dir/dashboard.pid'"
+for _ in $(seq 100); do
+    link=$(as_root cat "$dir/link")
+    [ -z "$link" ] || break
+    sleep 0.1
+done
+[ -n "$link" ] || fail "the dashboard did not start; see $dir/dashboard.log"
 cat <<END
 ==> it works: open http://127.0.0.1:$port/ in a browser, or try:
 
@@ -67,4 +78,8 @@ cat <<END
     $ctl stack logs hello
 
     Run "make demo-down" to remove the demo.
+
+==> open the dashboard (the link works once; "make demo" prints another):
+
+    $link
 END

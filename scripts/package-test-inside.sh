@@ -81,4 +81,43 @@ dpkg -r shoal >log 2>&1 || fail "$(cat log)"
 dpkg -P shoal >log 2>&1 || fail "$(cat log)"
 left=$(find / -xdev -path /proc -prune -o -name '*shoal*' -print | grep -v '^/sys' || true)
 [ -z "$left" ] || fail "left after purging: $left"
+
+say "adding this host to a cluster over SSH"
+# The manager runs at the other end of this host's network link.
+dpkg-deb -x new.deb /opt/manager
+: >/opt/manager/agent.toml
+systemd-run -q -u other-host -p Type=exec -p PrivateNetwork=yes sleep infinity
+other=$(systemctl show -p MainPID --value other-host)
+/busybox ip link set outside netns "$other"
+nsenter -t "$other" -n sh -c '/busybox ip addr add 192.0.2.2/24 dev outside && /busybox ip link set outside up'
+systemd-run -q -u manager -p Type=notify -p Delegate=yes nsenter -t "$other" -n /opt/manager/usr/bin/agent --name first \
+    --config /opt/manager/agent.toml --data-dir /opt/manager/data --run-dir /run/manager --advertise 192.0.2.2
+mkdir -p -m 700 /root/.ssh
+ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+cp /root/.ssh/{id_ed25519.pub,authorized_keys}
+echo "192.0.2.1 $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
+systemctl start ssh
+# add EXIT_CODE TEXT ARGUMENTS: runs "ctl node add" and checks its exit code and output.
+add() {
+    local code=0
+    nsenter -t "$other" -n /opt/manager/usr/bin/ctl -H unix:///run/manager/shoal.sock \
+        node add ssh://root@192.0.2.1 "${@:3}" >log 2>&1 || code=$?
+    [ $code = "$1" ] && grep -q "$2" log || fail "expected \"$2\": $(cat log)"
+}
+ln new.deb shoal_riscv64.deb
+add 1 "are for riscv64" --package shoal_riscv64.deb
+nft 'add table ip test; add chain ip test out { type filter hook output priority 0; }; add rule ip test out tcp dport 2377 drop'
+add 1 "cannot reach a manager"
+nft delete table ip test
+[ ! -e /etc/shoal ] || fail "a failed check has changed the host"
+add 1 "the agent did not start" --package new.deb --name first
+[ "$(systemctl is-enabled shoal)" = disabled ] || fail "the agent is enabled although it has not joined"
+dpkg -r shoal >log 2>&1 || fail "$(cat log)"
+add 0 "second is ready as a manager" --name second --role manager
+! grep -q '^token' /etc/shoal/agent.toml || fail "the join token was left in agent.toml"
+before=$(agent)
+add 0 "has already joined" --name second --role manager
+[ "$(agent)" = "$before" ] || fail "adding the host again has restarted its agent"
+sed -i '2s/.*/another/' /var/lib/shoal/identity
+add 1 "belongs to another cluster"
 say "all passed"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs, upgrades and removes the package in a bootstrapped Debian system under systemd. An
 # upgrade must restart the agent but no container, and containers must stop gracefully on host
-# shutdown. PROFILE=release: test release binaries. VM=1: run in a virtual machine with cgroup v2.
+# shutdown. Then "ctl node add" installs Shoal again over SSH.
+# PROFILE=release: test release binaries. VM=1: run in a virtual machine with cgroup v2.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -11,9 +12,9 @@ work=$PWD/target/package-test
 base=$work/debian root=$work/root
 mkdir -p "$work"
 
-if ! [ -e "$base/made" ]; then
-    debian "$base" --include=systemd,nftables
-    as_root touch "$base/made"
+if ! [ -e "$base/complete" ]; then
+    debian "$base" --include=systemd,nftables,openssh-server
+    as_root touch "$base/complete"
 fi
 say "packing two versions"
 old=$(VERSION=1.0.0 scripts/package.sh | sed -n 's/^==> \(.*\.deb\)/\1/p')

@@ -5,6 +5,7 @@ mod cluster;
 mod config;
 pub(crate) mod container;
 mod context;
+mod dashboard;
 mod dial_stdio;
 mod events;
 mod image;
@@ -15,6 +16,7 @@ mod logs;
 mod manifest;
 mod network;
 mod node;
+mod port_forward;
 mod prune;
 mod registry;
 mod secret;
@@ -165,6 +167,10 @@ enum Command {
     /// Manage the built-in registry and its users
     #[command(subcommand)]
     Registry(registry::Command),
+    /// Serve the web dashboard on this machine and print a login link
+    Dashboard(dashboard::Dashboard),
+    /// Forward local TCP ports to a service or container
+    PortForward(port_forward::PortForward),
     /// Log in to a registry
     Login(login::Login),
     /// Log out from a registry
@@ -312,6 +318,8 @@ async fn dispatch(
         Command::Push(args) => image::push::run(client, args).await,
         Command::Manifest(command) => manifest::run(client, command).await,
         Command::Registry(command) => registry::run(client, command).await,
+        Command::Dashboard(args) => dashboard::run(client, args).await,
+        Command::PortForward(args) => port_forward::run(client, args).await,
         Command::Login(args) => login::login(client, args).await,
         Command::Logout(args) => login::logout(client, args).await,
         Command::System(command) => system::run(client, command).await,

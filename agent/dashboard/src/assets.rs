@@ -62,7 +62,10 @@ pub(crate) async fn serve(uri: Uri, headers: HeaderMap) -> Response {
     let name = uri.path().strip_prefix("/assets/").unwrap_or("index.html");
     let Some(asset) = load(name).await else { return StatusCode::NOT_FOUND.into_response() };
     let mentions = |header, text: &str| {
-        headers.get(header).and_then(|value| value.to_str().ok()).is_some_and(|value| value.contains(text))
+        headers
+            .get(header)
+            .and_then(|value| value.to_str().ok())
+            .is_some_and(|value| value.contains(text))
     };
     let common = [
         (header::CONTENT_TYPE, content_type(name)),

@@ -58,12 +58,17 @@ fn grpc_request(head: Parts, body: Body) -> Result<http::Request<Body>, Status> 
             builder = builder.header(key, value);
         }
     }
-    let mut request = builder.body(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let mut request =
+        builder.body(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
     *request.extensions_mut() = head.extensions;
     Ok(request)
 }
 
-pub(crate) async fn grpc_web(State(dashboard): State<Dashboard>, Extension(origin): Extension<Origin>, request: Request) -> Response {
+pub(crate) async fn grpc_web(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    request: Request,
+) -> Response {
     let headers = request.headers();
     let api = dashboard.api_for(session::credential(&origin, headers, session::key(headers)));
     let grpc = Transport::from_fn(move |request| {
@@ -78,12 +83,21 @@ pub(crate) async fn grpc_web(State(dashboard): State<Dashboard>, Extension(origi
     response.into_response()
 }
 
-pub(crate) async fn websocket(State(dashboard): State<Dashboard>, Extension(origin): Extension<Origin>, upgrade: WebSocketUpgrade, request: Request) -> Response {
+pub(crate) async fn websocket(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    upgrade: WebSocketUpgrade,
+    request: Request,
+) -> Response {
     let (head, _) = request.into_parts();
-    let upgrade = upgrade.max_message_size(MAX_REQUEST_BYTES).max_frame_size(MAX_REQUEST_BYTES).read_buffer_size(4096);
+    let upgrade = upgrade
+        .max_message_size(MAX_REQUEST_BYTES)
+        .max_frame_size(MAX_REQUEST_BYTES)
+        .read_buffer_size(4096);
     upgrade.on_upgrade(move |socket| async move {
         let (mut sink, mut source) = socket.split();
-        let (Ok(status) | Err(status)) = call(&dashboard, &origin, head, &mut sink, &mut source).await;
+        let (Ok(status) | Err(status)) =
+            call(&dashboard, &origin, head, &mut sink, &mut source).await;
         let status = json!({ "code": i32::from(status.code()), "message": status.message() });
         let close = async {
             sink.send(Message::text(status.to_string())).await?;
@@ -98,7 +112,13 @@ pub(crate) async fn websocket(State(dashboard): State<Dashboard>, Extension(orig
 }
 
 /// Runs the call of a WebSocket, and returns the status with which the API ends it.
-async fn call(dashboard: &Dashboard, origin: &Origin, head: Parts, sink: &mut SplitSink<WebSocket, Message>, source: &mut SplitStream<WebSocket>) -> Result<Status, Status> {
+async fn call(
+    dashboard: &Dashboard,
+    origin: &Origin,
+    head: Parts,
+    sink: &mut SplitSink<WebSocket, Message>,
+    source: &mut SplitStream<WebSocket>,
+) -> Result<Status, Status> {
     let start = match timeout(HANDSHAKE_TIMEOUT, source.next()).await {
         Ok(Some(Ok(Message::Text(text)))) => serde_json::from_str::<Start>(&text).ok(),
         _ => None,
@@ -109,7 +129,8 @@ async fn call(dashboard: &Dashboard, origin: &Origin, head: Parts, sink: &mut Sp
         api = api.with_metadata(TARGET_NODE_KEY, &node);
     }
     let (requests, queued) = mpsc::channel(MAX_QUEUED_REQUESTS);
-    let body = axum::body::Body::from_stream(ReceiverStream::new(queued).map(Ok::<Bytes, Infallible>));
+    let body =
+        axum::body::Body::from_stream(ReceiverStream::new(queued).map(Ok::<Bytes, Infallible>));
     let response = api.send(grpc_request(head, Body::new(body))?);
     let credits = Semaphore::new(MAX_UNACKNOWLEDGED);
     tokio::select! {
@@ -123,7 +144,11 @@ fn disconnected<E>(_: E) -> Status {
 }
 
 /// Reads the browser's messages until it disconnects.
-async fn receive(source: &mut SplitStream<WebSocket>, requests: mpsc::Sender<Bytes>, credits: &Semaphore) {
+async fn receive(
+    source: &mut SplitStream<WebSocket>,
+    requests: mpsc::Sender<Bytes>,
+    credits: &Semaphore,
+) {
     let mut requests = Some(requests);
     while let Some(Ok(message)) = source.next().await {
         match (message, &requests) {
@@ -139,7 +164,11 @@ async fn receive(source: &mut SplitStream<WebSocket>, requests: mpsc::Sender<Byt
     }
 }
 
-async fn respond(response: http::Response<Body>, sink: &mut SplitSink<WebSocket, Message>, credits: &Semaphore) -> Result<Status, Status> {
+async fn respond(
+    response: http::Response<Body>,
+    sink: &mut SplitSink<WebSocket, Message>,
+    credits: &Semaphore,
+) -> Result<Status, Status> {
     let mut status = Status::from_header_map(response.headers());
     let mut body = response.into_body();
     loop {
@@ -151,7 +180,10 @@ async fn respond(response: http::Response<Body>, sink: &mut SplitSink<WebSocket,
             sink.send(Message::Ping(Bytes::new())).await.map_err(disconnected)?;
             continue;
         };
-        match frame.ok_or_else(|| Status::unavailable("the response ended without a status"))??.into_data() {
+        match frame
+            .ok_or_else(|| Status::unavailable("the response ended without a status"))??
+            .into_data()
+        {
             Ok(data) => {
                 credit.map_err(disconnected)?.forget();
                 sink.send(Message::Binary(data)).await.map_err(disconnected)?;

@@ -58,7 +58,11 @@ pub fn router(api: Transport, access: Access) -> Router {
 }
 
 /// Serves the dashboard over plain HTTP on a loopback listener, until the future is dropped.
-pub async fn serve_loopback(listener: TcpListener, api: Transport, links: LoginLinks) -> Infallible {
+pub async fn serve_loopback(
+    listener: TcpListener,
+    api: Transport,
+    links: LoginLinks,
+) -> Infallible {
     let service = TowerToHyperService::new(router(api, Access::Link(links)));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -67,7 +71,9 @@ pub async fn serve_loopback(listener: TcpListener, api: Transport, links: LoginL
         };
         // Without this option, the terminal is only slower.
         let _ = stream.set_nodelay(true);
-        let connection = http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service.clone());
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service.clone());
         tokio::spawn(connection.with_upgrades());
     }
 }

@@ -62,8 +62,12 @@ impl Dashboard {
     /// Returns the API as the user with `credential` sees it.
     pub(crate) fn api_for(&self, credential: Option<String>) -> Result<Transport, Status> {
         match (&self.access, credential) {
-            (Access::Token, Some(token)) => Ok(self.api.with_metadata("authorization", &format!("Bearer {token}"))),
-            (Access::Link(links), Some(session)) if links.0.lock().sessions.contains(&session) => Ok(self.api.clone()),
+            (Access::Token, Some(token)) => {
+                Ok(self.api.with_metadata("authorization", &format!("Bearer {token}")))
+            }
+            (Access::Link(links), Some(session)) if links.0.lock().sessions.contains(&session) => {
+                Ok(self.api.clone())
+            }
             _ => Err(Status::unauthenticated("you are not logged in")),
         }
     }
@@ -74,7 +78,8 @@ impl Dashboard {
         struct Login {
             token: String,
         }
-        let login: Login = serde_json::from_slice(body).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let login: Login = serde_json::from_slice(body)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let token = login.token.trim().to_owned();
         if let Access::Link(links) = &self.access {
             return links.redeem(&token);
@@ -98,10 +103,19 @@ pub(crate) async fn describe(State(dashboard): State<Dashboard>) -> Response {
     json_response(&json!({ "method": method }))
 }
 
-pub(crate) async fn log_in(State(dashboard): State<Dashboard>, Extension(origin): Extension<Origin>, extensions: Extensions, body: Bytes) -> Response {
+pub(crate) async fn log_in(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    extensions: Extensions,
+    body: Bytes,
+) -> Response {
     let credential = dashboard.verify(&body, extensions).await;
-    match credential.and_then(|credential| session::start(&origin, credential).ok_or_else(no_randomness)) {
-        Ok((cookie, key)) => ([(header::SET_COOKIE, cookie)], json_response(&json!({ "key": key }))).into_response(),
+    match credential
+        .and_then(|credential| session::start(&origin, credential).ok_or_else(no_randomness))
+    {
+        Ok((cookie, key)) => {
+            ([(header::SET_COOKIE, cookie)], json_response(&json!({ "key": key }))).into_response()
+        }
         Err(status) => {
             let code = match status.code() {
                 Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -113,7 +127,11 @@ pub(crate) async fn log_in(State(dashboard): State<Dashboard>, Extension(origin)
     }
 }
 
-pub(crate) async fn log_out(State(dashboard): State<Dashboard>, Extension(origin): Extension<Origin>, headers: HeaderMap) -> Response {
+pub(crate) async fn log_out(
+    State(dashboard): State<Dashboard>,
+    Extension(origin): Extension<Origin>,
+    headers: HeaderMap,
+) -> Response {
     if let Access::Link(links) = &dashboard.access
         && let Some(session) = session::credential(&origin, &headers, session::key(&headers))
     {

@@ -30,13 +30,18 @@ pub(crate) struct Origin {
     pub(crate) authority: Authority,
 }
 
-pub(crate) async fn protect(State(access): State<Access>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn protect(
+    State(access): State<Access>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let mut response = match check(&access, &request) {
         Some(origin) => {
             request.extensions_mut().insert(origin);
             next.run(request).await
         }
-        None => (StatusCode::FORBIDDEN, "The Host or Origin header is not the dashboard's.\n").into_response(),
+        None => (StatusCode::FORBIDDEN, "The Host or Origin header is not the dashboard's.\n")
+            .into_response(),
     };
     for (name, value) in SECURITY_HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
@@ -54,8 +59,13 @@ fn check(access: &Access, request: &Request) -> Option<Origin> {
         return None;
     }
     let is_allowed = match headers.get(header::ORIGIN) {
-        Some(origin) => *origin == format!("{}://{authority}", if is_https { "https" } else { "http" }),
-        None => matches!(*request.method(), Method::GET | Method::HEAD) && !headers.contains_key(header::UPGRADE),
+        Some(origin) => {
+            *origin == format!("{}://{authority}", if is_https { "https" } else { "http" })
+        }
+        None => {
+            matches!(*request.method(), Method::GET | Method::HEAD)
+                && !headers.contains_key(header::UPGRADE)
+        }
     };
     is_allowed.then_some(Origin { is_https, authority })
 }

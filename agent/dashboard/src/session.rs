@@ -21,7 +21,8 @@ pub(crate) fn random_text() -> Option<String> {
 
 /// A key encrypts only one cookie, so the nonce can be constant.
 fn cipher(key: &str) -> Option<(LessSafeKey, Nonce)> {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, &BASE64_URL_SAFE_NO_PAD.decode(key).ok()?).ok()?;
+    let key =
+        UnboundKey::new(&CHACHA20_POLY1305, &BASE64_URL_SAFE_NO_PAD.decode(key).ok()?).ok()?;
     Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
 }
 
@@ -62,7 +63,9 @@ pub(crate) fn credential(origin: &Origin, headers: &HeaderMap, key: &str) -> Opt
     let values = headers.get_all(header::COOKIE).into_iter();
     values.flat_map(|value| value.as_bytes().split(|byte| *byte == b';')).find_map(|pair| {
         let sealed = pair.trim_ascii().strip_prefix(prefix.as_bytes())?;
-        let ((cipher, nonce), mut sealed) = (cipher(key)?, BASE64_URL_SAFE_NO_PAD.decode(sealed).ok()?);
-        String::from_utf8(cipher.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?.to_vec()).ok()
+        let ((cipher, nonce), mut sealed) =
+            (cipher(key)?, BASE64_URL_SAFE_NO_PAD.decode(sealed).ok()?);
+        String::from_utf8(cipher.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?.to_vec())
+            .ok()
     })
 }

@@ -20,9 +20,17 @@ fn dashboard(access: Access) -> Router {
     router(api, access)
 }
 
-async fn send(dashboard: &Router, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
-    let request = Request::builder().method(method).uri(path).header("content-type", "application/grpc-web");
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+async fn send(
+    dashboard: &Router,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> Response {
+    let request =
+        Request::builder().method(method).uri(path).header("content-type", "application/grpc-web");
+    let request =
+        headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     dashboard.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap()).await.unwrap()
 }
 
@@ -32,11 +40,16 @@ async fn a_link_logs_in_once_and_a_call_needs_both_cookie_and_key() {
     let dashboard = dashboard(Access::Link(links.clone()));
     let login = format!(r#"{{"token":"{}"}}"#, links.issue().unwrap().split_once('=').unwrap().1);
     let (head, body) = send(&dashboard, "POST", "/api/login", &OWN, &login).await.into_parts();
-    assert_eq!(send(&dashboard, "POST", "/api/login", &OWN, &login).await.status(), StatusCode::UNAUTHORIZED);
+    assert_eq!(
+        send(&dashboard, "POST", "/api/login", &OWN, &login).await.status(),
+        StatusCode::UNAUTHORIZED
+    );
 
-    let (cookie, attributes) = head.headers["set-cookie"].to_str().unwrap().split_once(';').unwrap();
+    let (cookie, attributes) =
+        head.headers["set-cookie"].to_str().unwrap().split_once(';').unwrap();
     assert!(attributes.contains("HttpOnly; SameSite=Strict"));
-    let body: serde_json::Value = serde_json::from_slice(&to_bytes(body, 1000).await.unwrap()).unwrap();
+    let body: serde_json::Value =
+        serde_json::from_slice(&to_bytes(body, 1000).await.unwrap()).unwrap();
     let (cookie, key) = (("cookie", cookie), ("shoal-session-key", body["key"].as_str().unwrap()));
     let call = async |headers: &[(&str, &str)]| {
         let response = send(&dashboard, "POST", CALL, &[&OWN, headers].concat(), "").await;
@@ -72,11 +85,14 @@ async fn other_origins_and_hosts_are_rejected() {
 #[tokio::test]
 async fn views_get_the_application_with_a_content_security_policy() {
     let dashboard = dashboard(Access::Token);
-    let page = send(&dashboard, "GET", "/stacks/shop", &[OWN[0], ("accept-encoding", "br, gzip")], "").await;
+    let page =
+        send(&dashboard, "GET", "/stacks/shop", &[OWN[0], ("accept-encoding", "br, gzip")], "")
+            .await;
     let header = |name: &str| page.headers()[name].to_str().unwrap();
     assert_eq!(header("content-encoding"), "gzip");
     assert!(header("content-security-policy").contains("script-src 'self';"));
-    let again = send(&dashboard, "GET", "/", &[OWN[0], ("if-none-match", header("etag"))], "").await;
+    let again =
+        send(&dashboard, "GET", "/", &[OWN[0], ("if-none-match", header("etag"))], "").await;
     assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     let outside = send(&dashboard, "GET", "/assets/../Cargo.toml", &[OWN[0]], "").await;
     assert_eq!(outside.status(), StatusCode::NOT_FOUND);

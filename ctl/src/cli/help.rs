@@ -5,7 +5,10 @@ use clap::Command;
 
 /// The headings and their commands, in display order.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Common Commands", &["stack", "run", "exec", "ps", "logs", "inspect", "build", "images"]),
+    (
+        "Common Commands",
+        &["stack", "run", "exec", "ps", "logs", "inspect", "build", "images", "dashboard"],
+    ),
     ("Cluster Commands", &["cluster", "config", "node", "registry", "secret", "service"]),
     (
         "Management Commands",
@@ -14,8 +17,26 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Container Commands",
         &[
-            "attach", "commit", "cp", "create", "diff", "export", "kill", "pause", "port", "prune",
-            "rename", "restart", "rm", "start", "stats", "stop", "top", "unpause", "update",
+            "attach",
+            "commit",
+            "cp",
+            "create",
+            "diff",
+            "export",
+            "kill",
+            "pause",
+            "port",
+            "port-forward",
+            "prune",
+            "rename",
+            "restart",
+            "rm",
+            "start",
+            "stats",
+            "stop",
+            "top",
+            "unpause",
+            "update",
             "wait",
         ],
     ),

@@ -1,5 +1,6 @@
 //! Implements the `ctl node` subcommands.
 
+mod add;
 mod drain;
 mod impact;
 mod pretty;
@@ -30,6 +31,8 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Install Shoal on a host over SSH and join it to the cluster
+    Add(add::Add),
     /// List nodes
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -178,6 +181,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let node = resolve_self(client, node.unwrap_or_default()).await?;
             args.show_nodes(client, node).await
         }
+        Command::Add(args) => add::run(client, args).await,
         Command::Drain(args) => drain::run(client, args).await,
         Command::Update(update) => {
             let accept_impact = matches!(update.availability, Some(Availability::Drain))

@@ -20151,7 +20151,7 @@ pub struct ForwardPortHeader {
     /// Name or ID of a container, task or service.
     #[prost(string, tag = "1")]
     pub container: ::prost::alloc::string::String,
-    /// TCP port in the container.
+    /// TCP port in the container. With 0, the call only checks the name and the permission.
     #[prost(uint32, tag = "2")]
     pub port: u32,
 }

@@ -1,0 +1,56 @@
+//! Implements `ctl dashboard`.
+
+use std::io::IsTerminal;
+use std::net::Ipv4Addr;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::Args;
+use shoal_dashboard::LoginLinks;
+use shoal_proto::v1::GetInfoRequest;
+use tokio::net::TcpListener;
+
+use crate::client::Client;
+use crate::ui::output;
+
+/// A fixed port lets bookmarks and the chosen theme survive.
+const DEFAULT_PORT: u16 = 9377;
+
+/// Options for `ctl dashboard`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ctl dashboard                         Show the cluster of the current context
+  ctl -H ssh://root@node-1 dashboard    Show a remote cluster")]
+pub(crate) struct Dashboard {
+    /// Port to listen on at 127.0.0.1 [default: 9377, or a free port if it is in use]
+    #[arg(short, long)]
+    port: Option<u16>,
+}
+
+pub(super) async fn run(client: &mut Client, args: Dashboard) -> anyhow::Result<ExitCode> {
+    // Report a worker or a rejected token here rather than in the browser.
+    client.control.get_info(GetInfoRequest {}).await?;
+    let bind = async |port: u16| {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+        listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))
+    };
+    let listener = match bind(args.port.unwrap_or(DEFAULT_PORT)).await {
+        Err(_) if args.port.is_none() => bind(0).await?,
+        result => result?,
+    };
+    let (address, links) = (listener.local_addr()?, LoginLinks::default());
+    let server = shoal_dashboard::serve_loopback(listener, client.transport(), links.clone());
+    // The link is not passed to a browser, because other users can read a command line.
+    let print_link = move || output::line(format!("http://{address}{}", links.issue()?));
+    output::note("Open this link to log in. It works once:");
+    print_link()?;
+    // A background job that reads from the terminal would be stopped.
+    let stdin = std::io::stdin();
+    if stdin.is_terminal() && rustix::termios::tcgetpgrp(&stdin) == Ok(rustix::process::getpgrp()) {
+        output::note("Press Enter for another link, or Ctrl-C to stop.");
+        std::thread::spawn(move || {
+            stdin.lines().map_while(Result::ok).try_for_each(|_| print_link())
+        });
+    }
+    match server.await {}
+}

@@ -1,0 +1,160 @@
+//! Implements `ctl node add`.
+//!
+//! One SSH session runs `add/host.sh` on the new host. The script asks for the join token and the
+//! files on its standard output, and only once it knows that it needs them.
+
+mod installer;
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use shoal_proto::v1::{
+    GetInfoRequest, GetJoinTokenRequest, GetNodeRequest, ListBuildCacheRequest, Node, NodeRole,
+    NodeState,
+};
+use shoal_rpc::client::SshTarget;
+use tonic::Code;
+
+use self::installer::Installer;
+use super::Role;
+use crate::client::Client;
+use crate::ui::output;
+
+const HOST_SCRIPT: &str = include_str!("add/host.sh");
+/// Runs its arguments as root.
+const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"
+sudo -n true 2>/dev/null || { echo "error log in as root, or as a user who can use sudo without a password"; exit 1; }
+exec sudo -n "$@""#;
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Options for `ctl node add`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ctl node add ssh://root@192.0.2.11
+  ctl node add ssh://admin@node-3 --role manager --package shoal_0.1.0_arm64.deb")]
+pub(crate) struct Add {
+    /// The new host. The user must be root, or be able to use sudo without a password
+    #[arg(value_name = "ssh://[USER@]HOST[:PORT]")]
+    target: SshTarget,
+    /// Role of the node [default: worker]
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    /// Name of the node [default: its hostname]
+    #[arg(long)]
+    name: Option<String>,
+    /// Address at which other nodes reach the host [default: its outbound source address]
+    #[arg(long, value_name = "ADDR[:PORT]")]
+    advertise: Option<String>,
+    /// Install this .deb or .tar.gz [default: this ctl and the agent in the same directory]
+    #[arg(long, value_name = "FILE")]
+    package: Option<PathBuf>,
+}
+
+pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
+    let installer = Installer::find(args.package.as_deref())?;
+    let role = match args.role {
+        Some(Role::Manager) => NodeRole::Manager,
+        Some(Role::Worker) | None => NodeRole::Worker,
+    };
+    let request = GetJoinTokenRequest { role: role.into(), rotate: false };
+    let join = client.control.get_join_token(request).await?.into_inner();
+    let cluster = client.control.get_info(GetInfoRequest {}).await?.into_inner();
+    // JSON strings and arrays are valid TOML.
+    let mut settings = format!("join = {}", serde_json::to_string(&join.addresses)?);
+    for (key, value) in [("name", &args.name), ("advertise", &args.advertise)] {
+        if let Some(value) = value {
+            settings += &format!("\n{key} = {}", serde_json::to_string(value)?);
+        }
+    }
+    let parameters: [&str; 6] = [
+        &cluster.cluster_id,
+        &cluster.version,
+        installer.format(),
+        installer.architecture(),
+        &join.addresses.join(" "),
+        &settings,
+    ];
+    let id = tokio::task::block_in_place(|| {
+        run_script(&args.target, &parameters, &join.token, &installer)
+    })
+    .with_context(|| format!("cannot add {}", args.target.host()))?;
+
+    let node = wait_until_ready(client, &id).await?;
+    let spec = node.spec.unwrap_or_default();
+    let (name, address) = (&spec.name, node.status.unwrap_or_default().address);
+    // Nothing listened on the node's port before it joined, so this direction is checked last.
+    let reached =
+        client.for_node(&id).builds.list_build_cache(ListBuildCacheRequest::default()).await;
+    reached.with_context(|| {
+        format!("{name} has joined, but the manager cannot connect to {address}; open that TCP port and UDP port 2377 between all nodes")
+    })?;
+    ensure!(
+        args.role.is_none() || spec.role() == role,
+        "{name} is already a {}; change that with \"ctl node update --role {role} {name}\"",
+        spec.role()
+    );
+    output::line(format!("{name} is ready as a {} at {address}", spec.role()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the host script, and returns the host's node ID.
+fn run_script(
+    target: &SshTarget,
+    parameters: &[&str],
+    token: &str,
+    installer: &Installer,
+) -> anyhow::Result<String> {
+    let words =
+        [&["sh", "-c", AS_ROOT, "sh", "bash", "-c", HOST_SCRIPT, "shoal-node-add"], parameters]
+            .concat();
+    let mut command = target.command(&["-o", "ServerAliveInterval=15"], &words);
+    let mut ssh =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("cannot run ssh")?;
+    let (mut input, replies) = (ssh.stdin.take(), ssh.stdout.take().context("ssh has no output")?);
+    let (mut outcome, mut sent) = (None, Ok(()));
+    for line in BufReader::new(replies).lines() {
+        match (line?.split_once(' '), &mut input) {
+            (Some(("send", "token")), Some(input)) => sent = writeln!(input, "{token}"),
+            (Some(("send", "files")), Some(pipe)) => {
+                sent = installer.write(pipe);
+                input = None;
+            }
+            (Some(("step", text)), _) => output::note(format!("{}: {text}", target.host())),
+            (Some(("node", id)), _) => outcome = Some(Ok(id.to_owned())),
+            (Some(("error", text)), _) => outcome = Some(Err(anyhow::Error::msg(text.to_owned()))),
+            // The user's shell profile may print anything.
+            _ => {}
+        }
+    }
+    let status = ssh.wait()?;
+    outcome.unwrap_or_else(|| {
+        sent.context("cannot send the files")?;
+        bail!("ssh failed ({status})")
+    })
+}
+
+async fn wait_until_ready(client: &mut Client, id: &str) -> anyhow::Result<Node> {
+    let started = Instant::now();
+    while started.elapsed() < READY_TIMEOUT {
+        match client.control.get_node(GetNodeRequest { node: id.to_owned() }).await {
+            Ok(response) => {
+                let node = response.into_inner().node.unwrap_or_default();
+                if node.status.as_ref().is_some_and(|status| status.state() == NodeState::Ready) {
+                    return Ok(node);
+                }
+            }
+            Err(status) if status.code() == Code::NotFound => bail!(
+                "the host was removed from this cluster; reset it as described in \"Reset a node\" in the documentation, then add it again"
+            ),
+            Err(status) if status.code() == Code::Unavailable => {}
+            Err(status) => return Err(status.into()),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bail!("node {id} has joined but is not ready; see \"journalctl -u shoal\" on the host")
+}

@@ -1,0 +1,116 @@
+#!/bin/bash
+# Checks a host, installs Shoal and joins a cluster. "ctl node add" runs it as root over SSH, and
+# reads lines that start with "step", "send", "node" or "error" from its standard output.
+set -eu
+cluster=$1 version=$2 format=$3 architecture=$4 managers=$5 settings=$6
+export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive
+config=/etc/shoal/agent.toml work= is_joining=
+
+step() { echo "step $*"; }
+fail() { echo "error $*"; exit 1; }
+has() { command -v "$1" >/dev/null; }
+# quietly COMMAND: shows the output of the command only if it fails.
+quietly() {
+    local output
+    output=$("$@" 2>&1 </dev/null) || { echo "$output" >&2; fail "\"$*\" failed"; }
+}
+# write_config TEXT: replaces the configuration atomically.
+write_config() { (umask 077 && echo "$1" >$config.new && mv $config.new $config); }
+# config_without PATTERN: prints the configuration without the matching top-level keys.
+config_without() { sed -E "0,/^\s*\[/{/^\s*($1)\s*=/d}" $config; }
+clean_up() {
+    [ -z "$work" ] || rm -rf "$work"
+    [ -n "$is_joining" ] || return 0
+    [ -e "$identity" ] || systemctl disable -q --now shoal || true
+    write_config "$(config_without token)"
+}
+
+check_host() {
+    local kernel manager host is_reachable=
+    kernel=$(uname -r)
+    printf '5.12\n%s\n' "$kernel" | sort -CV || fail "the host runs Linux $kernel, but Shoal needs 5.12 or later"
+    has nft || has iptables || has apt-get || fail "install nftables on the host first"
+    # 0949 is port 2377 in hexadecimal.
+    ! grep -Eqs '^ *[0-9]+: [0-9A-F]+:0949 ' /proc/net/udp /proc/net/udp6 || ls /sys/class/net | grep -q '^shoal' ||
+        fail "another program uses UDP port 2377, which the overlay network needs"
+    ! grep -Eqs '^ *[0-9]+: [0-9A-F]+:0949 [0:]+ 0A ' /proc/net/tcp /proc/net/tcp6 ||
+        step "TCP port 2377 is in use, so the node will listen on the first free port from 12377"
+    for manager in $managers; do
+        host=${manager%:*}
+        if timeout 5 bash -c ': <"/dev/tcp/$0/$1"' "${host//[][]/}" "${manager##*:}" 2>/dev/null; then
+            is_reachable=1
+        else
+            step "warning: cannot connect to the manager at $manager"
+        fi
+    done
+    [ -n "$is_reachable" ] || fail "the host cannot reach a manager ($managers); open that TCP port and UDP port 2377 between all nodes"
+}
+
+install_shoal() {
+    local found
+    [ -n "$format" ] || fail "the host lacks Shoal $version, and there is no agent next to ctl; use --package FILE"
+    [ "${architecture:-$(uname -m)}" = "$(uname -m)" ] ||
+        fail "the host is $(uname -m), but the files to install are for $architecture; use --package FILE"
+    [ "$format" != deb ] || has dpkg || fail "the host has no dpkg; use the .tar.gz package"
+    step "installing Shoal $version"
+    # /tmp may not permit execution.
+    work=$(mktemp -d /var/lib/shoal-install.XXXXXX)
+    echo "send files"
+    cat >"$work/shoal.$format"
+    if [ "$format" = deb ]; then
+        quietly dpkg-deb -x "$work/shoal.deb" "$work/files"
+    else
+        quietly tar -C "$work" --no-same-owner --strip-components=1 -xf "$work/shoal.$format"
+    fi
+    found=$("$(find "$work/files" -path '*/bin/agent')" --version) ||
+        fail "the agent does not run on this host; use --package with a build for its architecture and glibc"
+    [ "$found" = "agent $version" ] || fail "the cluster runs version $version, but the files to install have $found"
+    install_firewall
+    if [ "$format" = deb ]; then quietly dpkg --force-confold -i "$work/shoal.deb"; else quietly "$work/install.sh"; fi
+}
+
+install_firewall() {
+    if has nft || has iptables; then return; fi
+    step "installing nftables"
+    quietly apt-get update
+    quietly apt-get install -y -o DPkg::Lock::Timeout=120 --no-install-recommends nftables
+}
+
+start_agent() {
+    quietly systemctl enable shoal
+    timeout 90 systemctl start shoal 2>/dev/null && return
+    journalctl -u shoal -n 10 -o cat --no-pager >&2 || true
+    fail "the agent did not start; its last log lines are above"
+}
+
+step "checking the host"
+[ -d /run/systemd/system ] || fail "the host does not run systemd; install Shoal there and use \"agent --join\""
+exec 9>/run/shoal-node-add.lock
+flock -n 9 || fail "another \"ctl node add\" is running for this host"
+data=$(sed -nE "s/^\s*data-dir\s*=\s*[\"']([^\"']*).*/\1/p" $config 2>/dev/null || true)
+identity=${data:-/var/lib/shoal}/identity
+trap clean_up EXIT
+
+if [ -e "$identity" ]; then
+    [ "$(sed -n 2p "$identity")" = "$cluster" ] ||
+        fail "the host belongs to another cluster and was not changed; see \"Reset a node\" in the documentation"
+    step "the host has already joined this cluster"
+    has agent || install_shoal
+else
+    check_host
+    echo "send token"
+    read -r token
+    if [ "$(agent --version 2>/dev/null)" = "agent $version" ] && has ctl && systemctl cat shoal &>/dev/null; then
+        install_firewall
+    else
+        install_shoal
+    fi
+    step "joining the cluster"
+    quietly systemctl stop shoal
+    [ -e $config ] || install -D -m 600 /dev/null $config
+    settings+=$'\n'"token = \"$token\""
+    is_joining=1
+    write_config "$settings"$'\n'"$(config_without "$(echo "$settings" | cut -d' ' -f1 | paste -sd'|')")"
+fi
+start_agent
+echo "node $(head -1 "$identity")"
