@@ -8,6 +8,8 @@ cd "$(dirname "$0")/.."
 need_to_build
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync docker-compose docker-compose
+need wrk wrk h2load nghttp2-client openssl openssl
+examples/images/pack.sh target/test-images nginx
 say "building"
 cargo build --release -q -p shoal-agent -p shoal-ctl
 cargo bench -q -p shoal-tests --no-run

@@ -23,8 +23,7 @@ mod tests;
 mod tls;
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
@@ -35,8 +34,6 @@ use tokio_util::task::TaskTracker;
 use self::balancer::Balancer;
 use self::client_limits::ClientLimits;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
-use self::endpoint::Endpoint;
-pub use self::endpoint::{Connector, DirectConnector};
 use self::route_table::RouteTable;
 pub use self::stats::{LATENCY_BUCKETS, RouteStats};
 use self::tls::Certificates;
@@ -52,7 +49,6 @@ struct Shared {
     state: RwLock<State>,
     certificates: Arc<Certificates>,
     tls: TlsAcceptor,
-    connector: Arc<dyn Connector>,
     access_log: Box<dyn Fn(String) + Send + Sync>,
     limits: Arc<ClientLimits>,
     connections: TaskTracker,
@@ -65,18 +61,6 @@ struct State {
     routes: RouteTable,
     services: HashMap<String, Arc<Balancer>>,
     challenges: BTreeMap<String, String>,
-    /// Removed endpoints. Each request keeps its endpoint alive.
-    removed: Vec<Weak<Endpoint>>,
-}
-
-impl State {
-    fn drain(&mut self, endpoints: &[Arc<Endpoint>]) {
-        self.removed.retain(|endpoint| endpoint.strong_count() > 0);
-        for endpoint in endpoints {
-            endpoint.close_pools();
-            self.removed.push(Arc::downgrade(endpoint));
-        }
-    }
 }
 
 impl Proxy {
@@ -86,15 +70,13 @@ impl Proxy {
     /// # Errors
     /// Fails if TLS cannot be initialized.
     pub fn new(
-        connector: Arc<dyn Connector>,
-        access_log: Box<dyn Fn(String) + Send + Sync>,
+            access_log: Box<dyn Fn(String) + Send + Sync>,
     ) -> Result<Self, rustls::Error> {
         let certificates = Arc::new(Certificates::default());
         Ok(Self(Arc::new(Shared {
             state: RwLock::default(),
             tls: tls::acceptor(certificates.clone())?,
             certificates,
-            connector,
             access_log,
             limits: Arc::default(),
             connections: TaskTracker::new(),
@@ -112,14 +94,11 @@ impl Proxy {
             Change::Settings(settings) => state.write().settings = settings,
             Change::Routes { host, routes } => state.write().routes.set(host, routes)?,
             Change::Endpoints { service, addresses } => {
-                let mut state = state.write();
-                let removed = state.services.entry(service).or_default().set(&addresses);
-                state.drain(&removed);
+                state.write().services.entry(service).or_default().set(&addresses);
             }
             Change::RemoveService(service) => {
-                let mut state = state.write();
-                if let Some(balancer) = state.services.remove(&service) {
-                    state.drain(&balancer.close());
+                if let Some(balancer) = state.write().services.remove(&service) {
+                    balancer.close();
                 }
             }
             Change::Certificate { host, pem } => self.0.certificates.set(host, pem.as_ref())?,
@@ -132,13 +111,6 @@ impl Proxy {
     /// were accepted continue on the current runtime.
     pub async fn serve(&self, listener: TcpListener, scheme: Scheme) {
         self.0.shutdown.run_until_cancelled(listener::accept(&self.0, listener, scheme)).await;
-    }
-
-    /// Returns the removed endpoints that still have requests or WebSockets in flight.
-    #[must_use]
-    pub fn draining(&self) -> Vec<IpAddr> {
-        let state = self.0.state.read();
-        state.removed.iter().filter_map(|endpoint| Some(endpoint.upgrade()?.address)).collect()
     }
 
     /// Stops accepting connections, asks the clients to disconnect, and waits until they have.

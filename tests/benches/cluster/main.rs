@@ -5,6 +5,7 @@
 //!   from its return until its stale containers are removed.
 //! - `rollout`: creating, scaling and updating a service.
 //! - `pulls`: 20 agents pulling the same image concurrently.
+//! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
 //!
@@ -14,6 +15,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
 mod concurrent_pulls;
+mod ingress;
 mod rollout;
 mod swarm;
 mod volume_move;
@@ -41,6 +43,9 @@ fn main() {
     }
     if is_selected("pulls") {
         concurrent_pulls::measure();
+    }
+    if is_selected("ingress") {
+        ingress::measure(runs);
     }
     if is_selected("move") {
         volume_move::measure(runs);

@@ -31,8 +31,8 @@ struct State {
 }
 
 impl Balancer {
-    /// Replaces the endpoints, and returns those that were removed.
-    pub(super) fn set(&self, addresses: &[IpAddr]) -> Vec<Arc<Endpoint>> {
+    /// Replaces the endpoints, and closes the idle connections to those that were removed.
+    pub(super) fn set(&self, addresses: &[IpAddr]) {
         let mut previous = HashMap::new();
         self.state.send_modify(|state| {
             previous.extend(state.endpoints.drain(..).map(|endpoint| (endpoint.address, endpoint)));
@@ -43,12 +43,13 @@ impl Balancer {
                 previous.remove(address).unwrap_or_else(|| Arc::new(Endpoint::new(*address)))
             }));
         });
-        previous.into_values().collect()
+        previous.values().for_each(|endpoint| endpoint.close_pools());
     }
 
-    /// Removes and returns all endpoints, and fails the requests that are being held.
-    pub(super) fn close(&self) -> Vec<Arc<Endpoint>> {
-        self.state.send_replace(State::default()).endpoints
+    /// Removes all endpoints, and fails the requests that are being held.
+    pub(super) fn close(&self) {
+        self.set(&[]);
+self.state.send_replace(State::default());
     }
 
     /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If

@@ -1,7 +1,7 @@
 //! A task's address and the pooled connections to it.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +16,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use socket2::SockRef;
-use tokio::net::TcpSocket;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use super::Route;
 use super::body::RequestBody;
 use super::listener::{MAX_BUFFER_BYTES, configure_socket};
 
@@ -30,25 +29,6 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// HTTP/2 flow control window. It limits what is buffered for a client that stops reading.
 const WINDOW_BYTES: u32 = 256 << 10;
-
-/// Creates the sockets with which the proxy reaches tasks.
-pub trait Connector: Send + Sync {
-    /// Returns an unconnected socket for the task of `service` at `address`.
-    ///
-    /// # Errors
-    /// Fails if the socket cannot be created or configured.
-    fn socket(&self, service: &str, address: SocketAddr) -> io::Result<TcpSocket>;
-}
-
-/// A [`Connector`] that creates ordinary sockets.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct DirectConnector;
-
-impl Connector for DirectConnector {
-    fn socket(&self, _service: &str, address: SocketAddr) -> io::Result<TcpSocket> {
-        if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
-    }
-}
 
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
@@ -135,18 +115,18 @@ impl Endpoint {
     /// Opens a connection. On failure, returns the outage that the attempt started or continued.
     pub(super) async fn connect(
         self: &Arc<Self>,
-        connector: &dyn Connector,
-        route: &Route,
+        
+        port: u16,
         is_http2: bool,
     ) -> Result<Lease, Outage> {
         let opened =
-            tokio::time::timeout(CONNECT_TIMEOUT, self.open(connector, route, is_http2)).await;
-        self.with_pool(route.port, |pool| {
+            tokio::time::timeout(CONNECT_TIMEOUT, self.open(port, is_http2)).await;
+        self.with_pool(port, |pool| {
             let (previous, now) = (pool.outage.take(), Instant::now());
             if let Ok(Ok(sender)) = opened {
                 return Ok(Lease {
                     endpoint: self.clone(),
-                    port: route.port,
+                    port,
                     sender: Some(sender),
                 });
             }
@@ -158,12 +138,11 @@ impl Endpoint {
 
     async fn open(
         &self,
-        connector: &dyn Connector,
-        route: &Route,
+        
+        port: u16,
         is_http2: bool,
     ) -> io::Result<Sender> {
-        let address = SocketAddr::new(self.address, route.port);
-        let stream = connector.socket(&route.service, address)?.connect(address).await?;
+let stream = TcpStream::connect((self.address, port)).await?;
         configure_socket(&stream)?;
         SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
         let stream = TokioIo::new(stream);

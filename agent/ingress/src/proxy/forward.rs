@@ -15,7 +15,7 @@ use super::balancer::Balancer;
 use super::body::{RequestBody, Upload};
 use super::endpoint::Lease;
 use super::rejection::Rejection;
-use super::{Connector, Route};
+use super::Route;
 
 const DEFAULT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,6 @@ const SHORT_POOL_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Where to send a request.
 pub(super) struct Destination<'a> {
-    pub(super) connector: &'a dyn Connector,
     pub(super) balancer: &'a Balancer,
     pub(super) route: &'a Route,
     /// The value of the client's sticky cookie.
@@ -91,7 +90,7 @@ impl Destination<'_> {
             }
             let _pending = endpoint.pending.clone();
             let outage =
-                match Box::pin(endpoint.connect(self.connector, self.route, is_http2)).await {
+                match Box::pin(endpoint.connect(port, is_http2)).await {
                     Ok(lease) => return Ok(lease),
                     Err(outage) => outage,
                 };

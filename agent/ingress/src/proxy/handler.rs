@@ -141,8 +141,7 @@ impl Exchange<'_> {
         let cookie_name = route.sticky_cookie.as_deref();
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
-        let connector = &*self.connection.shared.connector;
-        let destination = Destination { connector, balancer, route, cookie: cookie.as_deref() };
+        let destination = Destination { balancer, route, cookie: cookie.as_deref() };
         let (mut response, lease) = destination.send(Request::from_parts(head, body)).await?;
 
         let headers = response.headers_mut();

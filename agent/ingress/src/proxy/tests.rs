@@ -86,7 +86,7 @@ impl Fixture {
                 }
             });
         }
-        let proxy = Proxy::new(Arc::new(DirectConnector), Box::new(drop)).unwrap();
+        let proxy = Proxy::new(Box::new(drop)).unwrap();
         let routes: Vec<_> = routes.into_iter().map(|route| Route { port, ..route }).collect();
         for host in ["a.test", "*.wild.test"] {
             proxy.apply(Change::Routes { host: host.to_owned(), routes: routes.clone() }).unwrap();
@@ -333,7 +333,7 @@ async fn requests_alternate_unless_a_cookie_selects_the_task() {
 }
 
 #[tokio::test]
-async fn streams_outlive_their_route_and_keep_the_task_draining() {
+async fn streams_outlive_their_route_and_endpoint() {
     let proxy = Fixture::start([route("/")]).await;
     let mut socket = proxy
         .open("GET /socket HTTP/1.1\nHost: a.test\nConnection: Upgrade\nUpgrade: websocket\n\n")
@@ -348,14 +348,7 @@ async fn streams_outlive_their_route_and_keep_the_task_draining() {
     for mut connection in [stream, socket] {
         connection.write_all(b"3\r\ntwo\r\n").await.unwrap();
         read_until(&mut connection, "two").await;
-        assert_eq!(proxy.proxy.draining(), [FIRST.parse::<IpAddr>().unwrap()]);
     }
-    let drained = async {
-        while !proxy.proxy.draining().is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), drained).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,0 +1,171 @@
+//! Compares the HTTP ingress with those of nginx, Caddy and Traefik that are installed.
+//!
+//! All proxies run in the node's network namespace, use an ECDSA certificate, keep connections to
+//! the same nginx container alive, set forwarding headers and write no access log.
+
+use std::fmt::Write;
+
+use shoal_tests::bench_stats::{Report, percentile, processes, rss_megabytes, seconds, wait};
+use shoal_tests::{Agent, BackgroundProcess};
+
+const LOAD_SECONDS: &str = "3";
+
+const BACKEND: &str = "events { worker_connections 4096; }
+http { access_log off; keepalive_requests 100000000; server { listen 8000; return 200 'hello'; } }";
+
+const NGINX: &str = "daemon off; worker_processes auto; pid DIR/nginx.pid; error_log stderr;
+events { worker_connections 4096; }
+http {
+  access_log off; keepalive_requests 100000000;
+  upstream web { server BACKEND:8000; keepalive 256; keepalive_requests 100000000; }
+  server {
+    listen PORT ssl http2 reuseport; ssl_protocols TLSv1.3;
+    ssl_certificate DIR/cert.pem; ssl_certificate_key DIR/key.pem;
+    location / {
+      proxy_pass http://web; proxy_http_version 1.1;
+      proxy_set_header Connection ''; proxy_set_header Host $host;
+      proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
+    }
+  }
+}";
+
+const CADDY: &str = "{
+  admin off
+  auto_https off
+}
+:PORT {
+  tls DIR/cert.pem DIR/key.pem
+  reverse_proxy BACKEND:8000 {
+    transport http {
+      keepalive_idle_conns_per_host 256
+    }
+  }
+}";
+
+const TRAEFIK: &str = "http:
+  routers: {web: {rule: 'Host(`bench.test`)', service: web, tls: {}}}
+  services: {web: {loadBalancer: {servers: [{url: 'http://BACKEND:8000'}]}}}
+tls: {stores: {default: {defaultCertificate: {certFile: DIR/cert.pem, keyFile: DIR/key.pem}}}}";
+
+/// The name, port, target ratio, configuration and arguments of each peer.
+const PEERS: [(&str, u16, &str, &str, &str); 3] = [
+    ("nginx", 8441, ">= 0.8", NGINX, "-c FILE"),
+    ("caddy", 8442, ">= 1.5", CADDY, "run --adapter caddyfile --config FILE"),
+    ("traefik", 8443, ">= 1.5", TRAEFIK, "--global.checknewversion=false --entrypoints.web.address=:PORT --providers.file.filename=FILE"),
+];
+
+const FIGURES: [&str; 4] = ["wrk, requests/s", "wrk, p99 ms", "h2load, requests/s", "h2load, p99 ms"];
+
+pub(crate) fn measure(runs: usize) {
+    let agent = Agent::start();
+    agent.import_packed("nginx");
+    let _ = agent.file("backend.conf", BACKEND);
+    deploy(&agent, "bench", "[{host: bench.test, port: 8000, tls: internal}]");
+    wait("the ingress", || answers(&agent, "https://127.0.0.1", "bench.test"));
+    let mut report = Report::with_peer(runs, "peer");
+    let proxy = processes(&["shoal-ingress", agent.dir().to_str().unwrap()]);
+    report.add("ingress, idle RSS, MB", vec![rss_megabytes(&proxy)], None, "<= 15");
+
+    let peers = start_peers(&agent);
+    let ports: Vec<u16> = [443].into_iter().chain(peers.iter().map(|peer| peer.port)).collect();
+    let round = |_| ports.iter().map(|port| load(&agent, *port)).collect();
+    let rounds: Vec<Vec<[f64; 4]>> = (0..runs).map(round).collect();
+    for (figure, title) in FIGURES.iter().enumerate() {
+        let samples = |proxy: usize| rounds.iter().map(|round| round[proxy][figure]).collect();
+        if peers.is_empty() {
+            report.add(title, samples(0), None, "");
+        }
+        for (index, peer) in peers.iter().enumerate() {
+            let target = if title.ends_with("/s") { peer.target } else { "" };
+            report.add(&format!("{title}, against {}", peer.name), samples(0), Some(samples(index + 1)), target);
+        }
+    }
+    drop(peers);
+
+    let change = |run| [10, 1000].map(|routes| change_route(&agent, routes, run));
+    let (few, many) = (0..runs).map(change).map(|[few, many]| (few, many)).unzip();
+    report.add("route change, s, with 1,000 routes against 10", many, Some(few), "<= 2");
+    report.print();
+}
+
+fn deploy(agent: &Agent, stack: &str, routes: &str) {
+    let compose = format!(
+        "services: {{web: {{image: nginx, x-shoal-ingress: {routes}, \
+         volumes: ['./backend.conf:/etc/nginx/nginx.conf:ro']}}}}"
+    );
+    agent.must(&["stack", "deploy", "--detach", "-f", &agent.file("compose.yml", &compose), stack]);
+}
+
+fn answers(agent: &Agent, url: &str, host: &str) -> bool {
+    agent.host.run("curl", &["-sk", "-m", "5", "-H", &format!("Host: {host}"), url]) == "hello"
+}
+
+/// Returns the time from a deploy to the first response of its new route, beside `others` routes.
+fn change_route(agent: &Agent, others: usize, run: usize) -> f64 {
+    let route = |host: &str| format!("{{host: {host}, port: 8000, tls: none}}");
+    for stack in 0..10 {
+        let mut routes = String::new();
+        for number in 0..others / 10 {
+            write!(routes, "{}, ", route(&format!("r{number}.s{stack}.of{others}.test"))).unwrap();
+        }
+        deploy(agent, &format!("other{stack}"), &format!("[{routes}]"));
+        wait("the routes", || answers(agent, "http://127.0.0.1", &format!("r0.s{stack}.of{others}.test")));
+    }
+    let host = format!("new{run}.of{others}.test");
+    seconds(|| {
+        deploy(agent, "bench", &format!("[{}]", route(&host)));
+        wait("the new route", || answers(agent, "http://127.0.0.1", &host));
+    })
+}
+
+struct Peer {
+    name: &'static str,
+    port: u16,
+    target: &'static str,
+    _process: BackgroundProcess,
+}
+
+fn start_peers(agent: &Agent) -> Vec<Peer> {
+    let shell = |script: &str| agent.host.run("sh", &["-c", script]);
+    let dir = agent.dir().to_str().unwrap();
+    shell(&format!(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench.test \
+         -addext subjectAltName=DNS:bench.test,IP:127.0.0.1 -keyout {dir}/key.pem -out {dir}/cert.pem"
+    ));
+    let backend = agent.must(&["inspect", "-f", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", "bench_web.1"]);
+    let mut peers = Vec::new();
+    for (name, port, target, config, args) in PEERS {
+        if std::env::var_os("SHOAL_BENCH_ALONE").is_some() || shell(&format!("command -v {name}")).is_empty() {
+            eprintln!("skipping {name}");
+            continue;
+        }
+        let fill = |text: &str| text.replace("PORT", &port.to_string()).replace("BACKEND", backend.trim()).replace("DIR", dir);
+        let args = fill(args).replace("FILE", &agent.file(&format!("{name}.yml"), &fill(config)));
+        // The PID namespace ends the worker processes together with their parent.
+        let line = format!("--pid --fork --kill-child env HOME={dir} {name} {args}");
+        let process = agent.host.start("unshare", &line.split(' ').collect::<Vec<_>>());
+        wait(name, || answers(agent, &format!("https://127.0.0.1:{port}"), "bench.test"));
+        peers.push(Peer { name, port, target, _process: process });
+    }
+    peers
+}
+
+/// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
+fn load(agent: &Agent, port: u16) -> [f64; 4] {
+    let url = format!("https://127.0.0.1:{port}/");
+    let script = agent.file(
+        "wrk.lua",
+        "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
+    );
+    let wrk = agent.host.run("wrk", &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: bench.test", "-s", &script, &url]);
+    assert!(!wrk.contains("Non-2xx"), "{wrk}");
+    let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
+
+    let log = agent.file("h2load.log", "");
+    let _ = agent.host.run("h2load", &["-c16", "-m4", "-D", LOAD_SECONDS, "-H", ":authority: bench.test", "--log-file", &log, &url]);
+    let log = std::fs::read_to_string(log).unwrap();
+    let micros = log.lines().filter_map(|line| line.split_once("\t200\t")?.1.parse().ok());
+    let micros: Vec<f64> = micros.collect();
+    let h2_rate = micros.len() as f64 / LOAD_SECONDS.parse::<f64>().unwrap();
+    [rate.parse().unwrap(), p99.parse().unwrap(), h2_rate, percentile(&micros, 99) / 1e3]
+}
