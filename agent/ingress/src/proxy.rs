@@ -69,9 +69,7 @@ impl Proxy {
     ///
     /// # Errors
     /// Fails if TLS cannot be initialized.
-    pub fn new(
-            access_log: Box<dyn Fn(String) + Send + Sync>,
-    ) -> Result<Self, rustls::Error> {
+    pub fn new(access_log: Box<dyn Fn(String) + Send + Sync>) -> Result<Self, rustls::Error> {
         let certificates = Arc::new(Certificates::default());
         Ok(Self(Arc::new(Shared {
             state: RwLock::default(),

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use shoal_proto::v1::forward_port_request::Part;
-use shoal_proto::v1::{ForwardPortHeader, ForwardPortRequest};
+use shoal_proto::v1::{ForwardPortHeader, ForwardPortRequest, ListTasksRequest, TaskState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -45,14 +45,29 @@ fn parse_ports(text: &str) -> anyhow::Result<(u16, NonZeroU16)> {
         .ok_or_else(|| anyhow!("expected TCP ports, such as 5432 or 15432:5432"))
 }
 
-fn header(container: &str, port: u16) -> ForwardPortRequest {
-    let header = ForwardPortHeader { container: container.to_owned(), port: port.into() };
-    ForwardPortRequest { part: Some(Part::Header(header)) }
+/// Returns the first message of a call. For a service, it names the first running replica.
+async fn header(client: &Client, name: &str, port: u16) -> ForwardPortRequest {
+    let running = vec![TaskState::Running.into()];
+    let request = ListTasksRequest {
+        service: name.to_owned(),
+        states: running.clone(),
+        desired_states: running,
+        ..ListTasksRequest::default()
+    };
+    // If the name is not that of a running service, the agent resolves it or reports why it cannot.
+    let tasks = client.list(request).await.unwrap_or_default();
+    let first =
+        tasks.into_iter().filter(|task| task.service_name == name).min_by_key(|task| task.slot);
+    let container = first.map_or_else(|| name.to_owned(), |task| task.id);
+    ForwardPortRequest {
+        part: Some(Part::Header(ForwardPortHeader { container, port: port.into() })),
+    }
 }
 
 pub(super) async fn run(client: &mut Client, args: PortForward) -> anyhow::Result<ExitCode> {
     // Port 0 checks the name and the permission without connecting.
-    client.containers.forward_port(tokio_stream::once(header(&args.service, 0))).await?;
+    let check = header(client, &args.service, 0).await;
+    client.containers.forward_port(tokio_stream::once(check)).await?;
     let mut listeners = JoinSet::new();
     for (local, remote) in args.ports {
         let listener = TcpListener::bind((args.address, local)).await.with_context(|| {
@@ -63,7 +78,7 @@ pub(super) async fn run(client: &mut Client, args: PortForward) -> anyhow::Resul
             listener.local_addr()?,
             args.service
         ))?;
-        listeners.spawn(accept(listener, client.clone(), header(&args.service, remote.get())));
+        listeners.spawn(accept(listener, client.clone(), args.service.clone(), remote.get()));
     }
     while let Some(result) = listeners.join_next().await {
         result??;
@@ -75,11 +90,12 @@ pub(super) async fn run(client: &mut Client, args: PortForward) -> anyhow::Resul
 async fn accept(
     listener: TcpListener,
     client: Client,
-    header: ForwardPortRequest,
+    name: String,
+    port: u16,
 ) -> anyhow::Result<()> {
     loop {
         let (stream, _) = listener.accept().await.context("cannot accept a connection")?;
-        let relayed = relay(stream, client.clone(), header.clone());
+        let relayed = relay(stream, client.clone(), name.clone(), port);
         tokio::spawn(async move { relayed.await.inspect_err(output::print_error) });
     }
 }
@@ -87,7 +103,8 @@ async fn accept(
 async fn relay(
     stream: TcpStream,
     mut client: Client,
-    header: ForwardPortRequest,
+    name: String,
+    port: u16,
 ) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let (mut reader, mut writer) = stream.into_split();
@@ -103,7 +120,8 @@ async fn relay(
             }
         }
     });
-    let requests = tokio_stream::once(header).chain(ReceiverStream::new(queued));
+    let requests =
+        tokio_stream::once(header(&client, &name, port).await).chain(ReceiverStream::new(queued));
     let mut responses = client.containers.forward_port(requests).await?.into_inner();
     while let Some(response) = responses.message().await? {
         if writer.write_all(&response.data).await.is_err() {

@@ -51,10 +51,17 @@ tls: {stores: {default: {defaultCertificate: {certFile: DIR/cert.pem, keyFile: D
 const PEERS: [(&str, u16, &str, &str, &str); 3] = [
     ("nginx", 8441, ">= 0.8", NGINX, "-c FILE"),
     ("caddy", 8442, ">= 1.5", CADDY, "run --adapter caddyfile --config FILE"),
-    ("traefik", 8443, ">= 1.5", TRAEFIK, "--global.checknewversion=false --entrypoints.web.address=:PORT --providers.file.filename=FILE"),
+    (
+        "traefik",
+        8443,
+        ">= 1.5",
+        TRAEFIK,
+        "--global.checknewversion=false --entrypoints.web.address=:PORT --providers.file.filename=FILE",
+    ),
 ];
 
-const FIGURES: [&str; 4] = ["wrk, requests/s", "wrk, p99 ms", "h2load, requests/s", "h2load, p99 ms"];
+const FIGURES: [&str; 4] =
+    ["wrk, requests/s", "wrk, p99 ms", "h2load, requests/s", "h2load, p99 ms"];
 
 pub(crate) fn measure(runs: usize) {
     let agent = Agent::start();
@@ -77,7 +84,12 @@ pub(crate) fn measure(runs: usize) {
         }
         for (index, peer) in peers.iter().enumerate() {
             let target = if title.ends_with("/s") { peer.target } else { "" };
-            report.add(&format!("{title}, against {}", peer.name), samples(0), Some(samples(index + 1)), target);
+            report.add(
+                &format!("{title}, against {}", peer.name),
+                samples(0),
+                Some(samples(index + 1)),
+                target,
+            );
         }
     }
     drop(peers);
@@ -109,7 +121,9 @@ fn change_route(agent: &Agent, others: usize, run: usize) -> f64 {
             write!(routes, "{}, ", route(&format!("r{number}.s{stack}.of{others}.test"))).unwrap();
         }
         deploy(agent, &format!("other{stack}"), &format!("[{routes}]"));
-        wait("the routes", || answers(agent, "http://127.0.0.1", &format!("r0.s{stack}.of{others}.test")));
+        wait("the routes", || {
+            answers(agent, "http://127.0.0.1", &format!("r0.s{stack}.of{others}.test"))
+        });
     }
     let host = format!("new{run}.of{others}.test");
     seconds(|| {
@@ -132,14 +146,25 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench.test \
          -addext subjectAltName=DNS:bench.test,IP:127.0.0.1 -keyout {dir}/key.pem -out {dir}/cert.pem"
     ));
-    let backend = agent.must(&["inspect", "-f", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", "bench_web.1"]);
+    let backend = agent.must(&[
+        "inspect",
+        "-f",
+        "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
+        "bench_web.1",
+    ]);
     let mut peers = Vec::new();
     for (name, port, target, config, args) in PEERS {
-        if std::env::var_os("SHOAL_BENCH_ALONE").is_some() || shell(&format!("command -v {name}")).is_empty() {
+        if std::env::var_os("SHOAL_BENCH_ALONE").is_some()
+            || shell(&format!("command -v {name}")).is_empty()
+        {
             eprintln!("skipping {name}");
             continue;
         }
-        let fill = |text: &str| text.replace("PORT", &port.to_string()).replace("BACKEND", backend.trim()).replace("DIR", dir);
+        let fill = |text: &str| {
+            text.replace("PORT", &port.to_string())
+                .replace("BACKEND", backend.trim())
+                .replace("DIR", dir)
+        };
         let args = fill(args).replace("FILE", &agent.file(&format!("{name}.yml"), &fill(config)));
         // The PID namespace ends the worker processes together with their parent.
         let line = format!("--pid --fork --kill-child env HOME={dir} {name} {args}");
@@ -157,12 +182,28 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
         "wrk.lua",
         "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
     );
-    let wrk = agent.host.run("wrk", &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: bench.test", "-s", &script, &url]);
+    let wrk = agent.host.run(
+        "wrk",
+        &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: bench.test", "-s", &script, &url],
+    );
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
 
     let log = agent.file("h2load.log", "");
-    let _ = agent.host.run("h2load", &["-c16", "-m4", "-D", LOAD_SECONDS, "-H", ":authority: bench.test", "--log-file", &log, &url]);
+    let _ = agent.host.run(
+        "h2load",
+        &[
+            "-c16",
+            "-m4",
+            "-D",
+            LOAD_SECONDS,
+            "-H",
+            ":authority: bench.test",
+            "--log-file",
+            &log,
+            &url,
+        ],
+    );
     let log = std::fs::read_to_string(log).unwrap();
     let micros = log.lines().filter_map(|line| line.split_once("\t200\t")?.1.parse().ok());
     let micros: Vec<f64> = micros.collect();

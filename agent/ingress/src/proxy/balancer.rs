@@ -49,7 +49,7 @@ impl Balancer {
     /// Removes all endpoints, and fails the requests that are being held.
     pub(super) fn close(&self) {
         self.set(&[]);
-self.state.send_replace(State::default());
+        self.state.send_replace(State::default());
     }
 
     /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If

@@ -115,20 +115,15 @@ impl Endpoint {
     /// Opens a connection. On failure, returns the outage that the attempt started or continued.
     pub(super) async fn connect(
         self: &Arc<Self>,
-        
+
         port: u16,
         is_http2: bool,
     ) -> Result<Lease, Outage> {
-        let opened =
-            tokio::time::timeout(CONNECT_TIMEOUT, self.open(port, is_http2)).await;
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.open(port, is_http2)).await;
         self.with_pool(port, |pool| {
             let (previous, now) = (pool.outage.take(), Instant::now());
             if let Ok(Ok(sender)) = opened {
-                return Ok(Lease {
-                    endpoint: self.clone(),
-                    port,
-                    sender: Some(sender),
-                });
+                return Ok(Lease { endpoint: self.clone(), port, sender: Some(sender) });
             }
             pool.idle.clear();
             let first_failure = previous.map_or(now, |outage| outage.first_failure);
@@ -136,13 +131,8 @@ impl Endpoint {
         })
     }
 
-    async fn open(
-        &self,
-        
-        port: u16,
-        is_http2: bool,
-    ) -> io::Result<Sender> {
-let stream = TcpStream::connect((self.address, port)).await?;
+    async fn open(&self, port: u16, is_http2: bool) -> io::Result<Sender> {
+        let stream = TcpStream::connect((self.address, port)).await?;
         configure_socket(&stream)?;
         SockRef::from(&stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
         let stream = TokioIo::new(stream);

@@ -11,11 +11,11 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+use super::Route;
 use super::balancer::Balancer;
 use super::body::{RequestBody, Upload};
 use super::endpoint::Lease;
 use super::rejection::Rejection;
-use super::Route;
 
 const DEFAULT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,11 +89,10 @@ impl Destination<'_> {
                 return Ok(lease);
             }
             let _pending = endpoint.pending.clone();
-            let outage =
-                match Box::pin(endpoint.connect(port, is_http2)).await {
-                    Ok(lease) => return Ok(lease),
-                    Err(outage) => outage,
-                };
+            let outage = match Box::pin(endpoint.connect(port, is_http2)).await {
+                Ok(lease) => return Ok(lease),
+                Err(outage) => outage,
+            };
             failures += 1;
             if self.balancer.has_untried(port, started)
                 && (failures < MAX_ATTEMPTS || started.elapsed() < hold)
