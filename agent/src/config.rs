@@ -4,6 +4,7 @@ mod api_port;
 pub(crate) mod generic_resources;
 pub(crate) mod hide_secret_args;
 mod hosts_toml;
+pub(crate) mod log_driver;
 mod registries;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use shoal_manager::keys::UnlockKey;
 use shoal_network::FirewallKind;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{GenericResource, Ulimit};
+use shoal_proto::v1::{GenericResource, LogDriver, Ulimit};
 
 /// Default configuration file, read if it exists.
 const DEFAULT_FILE: &str = "/etc/shoal/agent.toml";
@@ -119,6 +120,15 @@ pub(crate) struct Arguments {
     #[arg(long = "default-ulimit", value_name = "NAME=SOFT[:HARD]")]
     default_ulimits: Vec<String>,
 
+    /// Log driver for containers that do not name one: json-file, local, journald, syslog, gelf,
+    /// fluentd, loki or none [default: json-file]
+    #[arg(long, value_name = "DRIVER")]
+    log_driver: Option<String>,
+
+    /// Set an option of the default log driver, such as syslog-address=tcp://HOST:514. Repeatable
+    #[arg(long = "log-opt", value_name = "NAME=VALUE")]
+    log_opts: Vec<String>,
+
     /// Firewall backend for networks and published ports: nftables or iptables [default: nftables,
     /// if available]
     #[arg(long, value_name = "PROGRAM")]
@@ -203,6 +213,9 @@ struct ConfigFile {
     strict_mounts: bool,
     #[serde(default)]
     default_ulimits: Vec<String>,
+    log_driver: Option<String>,
+    #[serde(default)]
+    log_opts: BTreeMap<String, String>,
     firewall: Option<String>,
     #[serde(default)]
     allow_forwarding: bool,
@@ -267,6 +280,7 @@ pub(crate) struct Config {
     pub(crate) userns_remap: Option<String>,
     pub(crate) strict_mounts: bool,
     pub(crate) default_ulimits: Vec<Ulimit>,
+    pub(crate) log_driver: LogDriver,
     pub(crate) firewall: Option<FirewallKind>,
     pub(crate) allow_forwarding: bool,
     pub(crate) generic_resources: Vec<GenericResource>,
@@ -323,6 +337,7 @@ impl Arguments {
             userns_remap: self.userns_remap.or(file.userns_remap),
             strict_mounts: self.strict_mounts || file.strict_mounts,
             default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
+            log_driver: log_driver::parse(self.log_driver.or(file.log_driver), &self.log_opts, file.log_opts)?,
             firewall: firewall(self.firewall, file.firewall)?,
             allow_forwarding: self.allow_forwarding || file.allow_forwarding,
             generic_resources: generic_resources::parse(&generic_resources)?,

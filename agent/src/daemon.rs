@@ -33,7 +33,7 @@ use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    HealthResults, Lease, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports, Restarts,
+    HealthResults, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports, Restarts,
     Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
 };
 use crate::engine::ops::usage::UsageMonitor;
@@ -192,9 +192,10 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let tasks = tasks.lock().await;
     if systemd::is_shutting_down().await {
         shutdown::stop_containers(&tasks, &standalone).await;
-        return result;
-    }
+    } else {
     close(&config, &node, &tasks, &standalone).await;
+    }
+    node.log_shipper.shutdown().await;
     result
 }
 
@@ -437,6 +438,9 @@ async fn open_node(
             // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
             .chain([config.run_dir.clone(), "/dev/shm".into()]),
     );
+    let warnings = watch::Sender::default();
+    let running = runtime.list()?;
+    let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
     Ok(Node::new(Shared {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
@@ -460,6 +464,9 @@ async fn open_node(
         writable_dirs: written.context("cannot open the list of container-writable directories")?,
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits.clone(),
+        log_driver: config.log_driver.clone(),
+        log_shipper,
+        warnings,
         payloads: open_payloads(config)?,
         reports: Reports::default(),
         health_results: HealthResults::default(),
@@ -478,7 +485,7 @@ fn node_info(config: &Config, node: &Node, listen: SocketAddr) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         name: node.name.clone(),
-        description: host::describe(&config.generic_resources, &config.labels),
+        description: host::describe(&config.generic_resources, &config.labels, &config.log_driver.name),
         data_dir: config.data_dir.display().to_string(),
         listen_address: listen.to_string(),
         cgroups: node.runtime.cgroup_mode().to_string(),

@@ -31,6 +31,7 @@ pub(crate) fn name() -> String {
 pub(crate) fn describe(
     generic_resources: &[GenericResource],
     labels: &BTreeMap<String, String>,
+    log_driver: &str,
 ) -> NodeDescription {
     NodeDescription {
         hostname: name(),
@@ -50,6 +51,7 @@ pub(crate) fn describe(
         volumes_outdated: false,
         metrics_port: 0,
         labels: labels.clone(),
+        log_driver: log_driver.to_owned(),
     }
 }
 

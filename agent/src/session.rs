@@ -171,10 +171,11 @@ async fn run_session(
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.inventory();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
+    let mut warnings = node.warnings.subscribe();
     let mut hosts = node.peer_addresses.subscribe();
     let mut conflicts = node.network.port_conflicts();
     conflicts.mark_changed();
-    let mut description = crate::host::describe(&node.generic_resources, &node.labels);
+    let mut description = crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
     description.volumes = volumes.borrow_and_update().clone();
     let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
     description.metrics_port = metrics.map_or(0, |address| address.port().into());
@@ -241,9 +242,13 @@ async fn run_session(
                 let volumes = volumes.borrow_and_update().clone();
                 let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
                 let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
-                let inventory = Inventory { volumes, unschedulable_reason, port_conflicts };
+                let warnings = Some(warnings.borrow().clone());
+                let warnings = warnings.filter(|warnings| *warnings != Default::default());
+                let inventory = Inventory { warnings, volumes, unschedulable_reason, port_conflicts };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
+            // The next iteration sends the inventory.
+            Ok(()) = warnings.changed() => conflicts.mark_changed(),
             report = images.next() => {
                 outbound.send(wrap(agent_message::Message::Images(report))).await?;
             }

@@ -22,7 +22,8 @@ mod tls;
 mod upload;
 pub(crate) mod url_fetch;
 
-pub use config::{ClientCertificate, HostConfig, RegistryConfig};
+pub use config::{ClientCertificate, HostConfig, RegistryConfig, TlsFiles};
+pub use tls::config as tls_config;
 pub use credentials::{Credentials, RegistryCredentials};
 pub use error::RegistryError;
 pub use mirror::{Mirror, MirrorError};

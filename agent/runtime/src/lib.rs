@@ -46,12 +46,13 @@ pub use exit::ExitStatus;
 pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use lease::uptime;
 pub use log::is_log_read;
+pub use log::cursor::{CursorReader, LogCursor};
 pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sandbox::{SandboxAccess, SandboxCommand, SandboxProcess};
-pub use sys::{load_classifier, refuse_descriptors};
+pub use sys::{load_classifier, refuse_descriptors, unacknowledged_bytes};
 
 /// Validates a seccomp profile.
 ///

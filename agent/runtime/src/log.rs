@@ -1,5 +1,6 @@
 //! Container logs: rotating files of JSON lines in the format of Docker's `json-file` driver.
 
+pub(crate) mod cursor;
 pub(crate) mod lines;
 pub(crate) mod reader;
 mod rotated_files;

@@ -308,6 +308,19 @@ pub(crate) fn open_terminal_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> 
     }
 }
 
+/// Returns the number of bytes written to a TCP socket that the peer has not acknowledged
+/// (`SIOCOUTQ` in tcp(7)).
+///
+/// # Errors
+///
+/// Fails if `socket` is not a connected socket.
+pub fn unacknowledged_bytes(socket: BorrowedFd<'_>) -> io::Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: TIOCOUTQ, a synonym of SIOCOUTQ, writes one int.
+    check(unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) }.into())?;
+    Ok(usize::try_from(bytes).unwrap_or(0))
+}
+
 /// Sets a terminal's size.
 pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, columns: u16, rows: u16) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };

@@ -5,6 +5,7 @@ pub(crate) mod disk;
 mod health_results;
 mod leader_client;
 mod lease;
+mod log_shipper;
 mod manual_restarts;
 mod network;
 mod peer_addresses;
@@ -27,7 +28,7 @@ use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{GenericResource, Task, Ulimit, UnschedulableReason, VolumeStep};
+use shoal_proto::v1::{GenericResource, LogDriver, NodeWarnings, Task, Ulimit, UnschedulableReason, VolumeStep};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
@@ -37,6 +38,7 @@ pub(crate) use cluster_view::ClusterView;
 pub(crate) use health_results::HealthResults;
 pub(crate) use leader_client::{LeaderClient, LeaderError};
 pub(crate) use lease::Lease;
+pub(crate) use log_shipper::{LogShipper, LogSource};
 pub(crate) use manual_restarts::Restarts;
 pub(crate) use network::{LocalNetwork, NodeNetwork};
 pub(crate) use peer_addresses::PeerAddresses;
@@ -77,6 +79,11 @@ pub(crate) struct Shared {
     pub(crate) strict_mounts: bool,
     /// Limits for containers that do not set a limit of the same name.
     pub(crate) default_ulimits: Vec<Ulimit>,
+    /// Log driver for containers that do not name one.
+    pub(crate) log_driver: LogDriver,
+    pub(crate) log_shipper: LogShipper,
+    /// Problems for which the managers raise alerts.
+    pub(crate) warnings: watch::Sender<NodeWarnings>,
     pub(crate) payloads: Payloads,
     /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,

@@ -26,7 +26,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 pub(crate) use assignments::{Assigned, mtu};
 pub(crate) use cleanup::{collect_garbage, purge_files, release_run};
-pub(crate) use container::{effective_spec, name, settings};
+pub(crate) use container::{effective_spec, labels, name, settings};
 pub(crate) use stop::stop_manually;
 pub(crate) use template::expand_templates;
 

@@ -79,7 +79,7 @@ fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: 
         "Images": images,
         // Use Docker's names for the equivalent drivers.
         "Driver": "overlay2",
-        "LoggingDriver": "json-file",
+        "LoggingDriver": host.log_driver,
         "CgroupDriver": "cgroupfs",
         "NCPU": resources.nano_cpus / 1_000_000_000,
         "MemTotal": resources.memory_bytes,
@@ -202,6 +202,7 @@ mod tests {
             managers: 1,
             nodes: 2,
             cgroups: "v2".to_owned(),
+description: Some(shoal_proto::v1::NodeDescription { log_driver: "json-file".to_owned(), ..Default::default() }),
             ..GetInfoResponse::default()
         };
         let containers = [state(ContainerStatus::Running), state(ContainerStatus::Exited)];

@@ -51,9 +51,11 @@ pub struct ClientCertificate {
 
 /// The CA and client certificate files for a connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct TlsFiles {
-    pub(super) authorities: Vec<PathBuf>,
-    pub(super) client_cert: Option<ClientCertificate>,
+pub struct TlsFiles {
+    /// PEM files of CAs to trust in addition to the system's.
+    pub authorities: Vec<PathBuf>,
+    /// The certificate for mutual TLS.
+    pub client_cert: Option<ClientCertificate>,
 }
 
 impl TlsFiles {

@@ -18,7 +18,11 @@ use super::config::{ClientCertificate, TlsFiles};
 
 /// Builds a TLS config with the system and configured CAs, and the client certificate if there is
 /// one.
-pub(super) fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or is not valid PEM.
+pub fn config(trust: &TlsFiles) -> Result<ClientConfig, RegistryError> {
     let mut roots = RootCertStore::empty();
     let (added, _) =
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

@@ -28,8 +28,8 @@ pub struct LogEntry {
     /// entry.
     pub unfinished: bool,
     /// The position in this run's stdout and stderr before the entry, each as
-    /// `[complete lines, bytes of the next line]`. Set only where earlier entries may be missing:
-    /// at the start of a file and after a full disk.
+    /// `[complete lines, bytes of the next line]`. Set only where it cannot be counted: after a
+    /// rotation, a restart or a full disk.
     pub after: Option<[[u64; 2]; 2]>,
 }
 
@@ -47,10 +47,10 @@ pub struct LogQuery {
 }
 
 #[derive(Deserialize)]
-struct Line {
+struct Line<'a> {
     log: String,
-    stream: String,
-    time: String,
+    stream: &'a str,
+    time: &'a str,
     after: Option<[[u64; 2]; 2]>,
 }
 
@@ -193,10 +193,10 @@ impl LogReader {
     }
 }
 
-fn parse(line: &[u8]) -> Option<LogEntry> {
-    let line: Line = serde_json::from_slice(line).ok()?;
+pub(super) fn parse(line: &[u8]) -> Option<LogEntry> {
+    let line: Line<'_> = serde_json::from_slice(line).ok()?;
     let mut text = line.log.into_bytes();
     let unfinished = text.pop_if(|last| *last == b'\n').is_none();
-    let (time, stderr) = (time::parse(&line.time)?, line.stream == "stderr");
+    let (time, stderr) = (time::parse(line.time)?, line.stream == "stderr");
     Some(LogEntry { time, stderr, line: text, unfinished, after: line.after })
 }

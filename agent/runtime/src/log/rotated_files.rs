@@ -145,6 +145,23 @@ impl LogFile {
         Ok(None)
     }
 
+    /// Releases the lock, so that this reader never delays rotation.
+    pub(super) fn allow_deletion(&self) -> io::Result<()> {
+        self.reader.get_ref().unlock()
+    }
+
+    /// Returns the offset of the next line in bytes.
+    pub(super) fn offset(&self) -> u64 {
+        self.position
+    }
+
+    /// Moves to `offset`, or to the end of a file that a power failure has left shorter.
+    pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
+        let length = self.reader.get_ref().metadata()?.len();
+        self.position = self.reader.seek(SeekFrom::Start(offset.min(length)))?;
+        Ok(())
+    }
+
     pub(super) fn is_at(&self, end: Position) -> bool {
         self.inode == end.inode && self.position >= end.position
     }

@@ -50,7 +50,7 @@ pub(crate) struct Writer {
     /// The position in stdout and stderr, each as `[complete lines, bytes of the next line]`.
     written: [[u64; 2]; 2],
     /// Whether the next entry must record its stream position because earlier entries may be
-    /// missing.
+    /// missing or belong to a previous run.
     is_after_break: bool,
 }
 
@@ -71,7 +71,7 @@ impl Writer {
             dropped: 0,
             has_prior_loss: loss_mark(path).exists(),
             written: Default::default(),
-            is_after_break: false,
+            is_after_break: size > 0,
         };
         writer.report_losses(&super::time::format(SystemTime::now()));
         Ok(writer)

@@ -195,10 +195,10 @@ async fn connect_unverified(address: &str) -> anyhow::Result<Channel> {
         .context("cannot connect; check that this is a manager's --advertise address and port")
 }
 
-/// Verifier that accepts any certificate. Used only to fetch the root CA, which is then checked
-/// against the join token.
+/// Verifier that accepts any certificate. Used to fetch the root CA, which is then checked
+/// against the join token, and where the operator has disabled verification.
 #[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
+pub(crate) struct AcceptAnyCertificate(pub(crate) Arc<CryptoProvider>);
 
 impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(

@@ -1,6 +1,7 @@
 //! Builds the runtime's create request from a container spec and an image configuration.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
@@ -83,10 +84,13 @@ pub(crate) fn links(spec: &ContainerSpec) -> BTreeMap<String, String> {
 /// Inputs for creating a container.
 pub(crate) struct CreateParams<'a> {
     pub(crate) id: &'a str,
-    /// Human-readable name, also used in journal entries.
+    /// Human-readable name, also used in log entries.
     pub(crate) name: &'a str,
     pub(crate) spec: &'a ContainerSpec,
     pub(crate) image: &'a ImageConfiguration,
+    pub(crate) image_id: &'a str,
+    /// The labels that log options can refer to.
+    pub(crate) labels: &'a BTreeMap<String, String>,
     pub(crate) sandbox: &'a Sandbox,
     /// Terminal size as (columns, rows). 0 if unknown.
     pub(crate) console_size: (u32, u32),
@@ -122,7 +126,7 @@ pub(crate) fn check(
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
         return Err(format!("invalid signal {:?}", spec.stop_signal));
     }
-    log::config(spec, "", "", Path::new("/")).map(drop)?;
+    log::driver(node, spec).map_err(|error| error.to_string())?;
     node.userns.range(spec).map(drop)
 }
 
@@ -161,7 +165,7 @@ pub(crate) fn build(
     wanted: &CreateParams<'_>,
     rootfs: Rootfs,
 ) -> Result<CreateRequest, String> {
-    let CreateParams { id, name, spec, image, sandbox, console_size } = *wanted;
+    let CreateParams { id, spec, image, sandbox, console_size, .. } = *wanted;
     let own = image.config().clone().unwrap_or_default();
     let security = security::parse(&spec.security)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
@@ -227,13 +231,14 @@ pub(crate) fn build(
     namespaces.user = userns::id_mapping(node, id, spec, &sandbox.namespaces)?;
     let mut groups = spec.group_add.clone();
     groups.extend(edits.groups.iter().map(u32::to_string));
+    let log = log::prepare(node, wanted, &options.args).map_err(|error| error.to_string())?;
     let mut built = spec::build(options).map_err(|error| error.to_string())?;
     built.set_hooks(hooks(&edits)?);
     Ok(CreateRequest {
         secret_env: Some(node.payloads.env_file(id)).filter(|path| path.exists()),
         spec: built,
         rootfs,
-        log: log::config(spec, id, name, &node.log_path(id))?,
+        log,
         user,
         additional_groups: groups,
         capabilities,

@@ -19,12 +19,17 @@ const FULL_THRESHOLD: u64 = 8 << 20;
 const RESUME_THRESHOLD: u64 = 2 * FULL_THRESHOLD;
 /// Ratio that converts the byte thresholds to free inodes. A task needs a few dozen.
 const BYTES_PER_FILE: u64 = 64 << 10;
+/// Percentage of used bytes or inodes at which the disk counts as nearly full.
+const WARNING_PERCENT: u64 = 90;
+/// Percentage below which the warning ends.
+const WARNING_RESET_PERCENT: u64 = 88;
 
 /// Updates the node's unschedulable reason from the state of the disk. Never returns.
 pub(crate) async fn watch(node: &Node, role: &RoleHandle) {
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     loop {
         check.tick().await;
+        update_warning(node);
         let was_full = node.unschedulable_reason.borrow().is_some();
         let now = match role.has_stuck_log() {
             true => Some(NodeCondition::RaftLogUnwritable.with_message(format!(
@@ -50,6 +55,26 @@ pub(crate) async fn watch(node: &Node, role: &RoleHandle) {
             }
             changed
         });
+    }
+}
+
+/// Warns the managers while the disk is nearly full.
+fn update_warning(node: &Node) {
+    let Ok(disk) = statvfs(&node.data_dir) else { return };
+    let was_warning = !node.warnings.borrow().disk.is_empty();
+    let limit = if was_warning { WARNING_RESET_PERCENT } else { WARNING_PERCENT };
+    let usage = [
+        ("space", disk.blocks().saturating_sub(disk.blocks_free()), disk.blocks_available()),
+        ("inodes", disk.files().saturating_sub(disk.files_free()), disk.files_available()),
+    ];
+    let warning = usage.into_iter().find_map(|(what, used, available)| {
+        // As in df(1), the space that is reserved for root does not count.
+        let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
+        let dir = node.data_dir.display();
+        (percent >= limit).then(|| format!("{dir} has used {WARNING_PERCENT}% or more of its {what}"))
+    });
+    if warning.is_some() != was_warning {
+        node.warnings.send_modify(|warnings| warnings.disk = warning.unwrap_or_default());
     }
 }
 

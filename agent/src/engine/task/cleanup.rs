@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use shoal_files::remove_tree;
@@ -49,6 +49,7 @@ pub(super) async fn release(node: &Node, task: &str) {
 pub(crate) async fn release_run(node: &Node, task: &str) {
     let (runtime, id) = (node.runtime.clone(), task.to_owned());
     run_blocking(task, "container", move || runtime.delete(&id)).await;
+    node.log_shipper.container_stopped(task);
     let (volumes, id) = (node.clone(), task.to_owned());
     let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
     log_failure(task, "volume mounts", released);
@@ -78,19 +79,24 @@ pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
     node.health_results.remove(task);
     let copies = node.copies_dir(task);
     run_blocking(task, "project files", move || remove_dir(&copies)).await;
-    remove_log(task.to_owned(), node.log_dir(task), node.log_path(task));
+    remove_log(node, task.to_owned());
     let (node, id) = (node.clone(), task.to_owned());
     run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;
 }
 
-/// Deletes a log after giving active readers time to finish. If the agent stops first, the next
-/// start deletes it.
-fn remove_log(task: String, dir: PathBuf, log: PathBuf) {
+/// Deletes a log once it is shipped and active readers have had time to finish. If the agent stops
+/// first, the next start deletes it.
+fn remove_log(node: &Node, task: String) {
+    let (dir, log) = (node.log_dir(&task), node.log_path(&task));
+    let shipped = node.log_shipper.container_removed(&task);
     let remove = move || log_failure(&task, "log", remove_dir(&dir));
-    if !is_log_read(&log) {
+    if shipped.is_none() && !is_log_read(&log) {
         return remove();
     }
     tokio::spawn(async move {
+        if let Some(shipped) = shipped {
+ shipped.await;
+}
         let until = Instant::now() + READERS_TIMEOUT;
         while is_log_read(&log) && Instant::now() < until {
             tokio::time::sleep(READERS_POLL_INTERVAL).await;

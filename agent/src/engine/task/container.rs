@@ -228,6 +228,8 @@ pub(super) async fn start(
         name: &name(task),
         spec: &spec,
         image: &image.config,
+image_id: &image.id.to_string(),
+labels: &labels(task, spec.labels.clone()),
         sandbox: &sandbox,
         console_size: (0, 0),
     };
@@ -290,6 +292,25 @@ enum NamespaceError {
 /// Returns the name of a task's container, `SERVICE.SLOT.ID`.
 pub(crate) fn name(task: &Task) -> String {
     format!("{}.{}.{}", task.service_name, task.slot, task.id)
+}
+
+/// Adds the labels that Swarm and Compose set on containers, for tools that filter by them.
+pub(crate) fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
+    let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
+    let own = [
+        ("com.docker.swarm.node.id", task.node_id.clone()),
+        ("com.docker.swarm.service.id", task.service_id.clone()),
+        ("com.docker.swarm.service.name", task.service_name.clone()),
+        ("com.docker.swarm.task", String::new()),
+        ("com.docker.swarm.task.id", task.id.clone()),
+        ("com.docker.swarm.task.name", name(task)),
+    ];
+    let service = in_stack.filter(|_| !stack.is_empty());
+    let service = service.map(|name| ("com.docker.compose.service", name.to_owned()));
+    let own = own.into_iter().chain(service);
+    labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    labels
 }
 
 fn interfaces(

@@ -59,11 +59,11 @@ pub(in crate::command) struct HostConfigArgs {
     /// Adjust the OOM killer score (-1000 to 1000)
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
     oom_score_adj: Option<i32>,
-    /// Logging driver (json-file, local, journald, none)
+    /// Logging driver (json-file, local, journald, syslog, gelf, fluentd, loki, none) [default: the
+    /// node's]
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
-    /// Log driver options (max-size=20m, max-file=3, tag=NAME; labels=NAME,… and env=NAME,… for
-    /// "ctl logs --details")
+    /// Log driver option, such as max-size=20m, tag={{.Name}} or syslog-address=tcp://HOST:514
     #[arg(long, value_name = "OPTION")]
     log_opt: Vec<String>,
 }

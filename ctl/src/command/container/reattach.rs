@@ -95,7 +95,7 @@ impl<'a> OutputTracker<'a> {
                 *passed = Some(after);
             }
             // A client that attached late cannot know how much output preceded it.
-            self.has_gap |= passed.is_none();
+            self.has_gap |= passed.is_none() && after != [StreamPosition::default(); 2];
         }
         let stream = entry.stream() as usize;
         let (passed, shown) =

@@ -149,23 +149,15 @@ fn is_shown(desired: TaskState, state: TaskState) -> bool {
     state >= TaskState::Starting && state != TaskState::Rejected && !is_removed
 }
 
-/// Adds the labels that Swarm and Compose set on containers, for tools that filter by them.
-fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
-    let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
-    let own = [
-        ("com.docker.swarm.node.id", task.node_id.clone()),
-        ("com.docker.swarm.service.id", task.service_id.clone()),
-        ("com.docker.swarm.service.name", task.service_name.clone()),
-        ("com.docker.swarm.task", String::new()),
-        ("com.docker.swarm.task.id", task.id.clone()),
-        ("com.docker.swarm.task.name", task::name(task)),
-    ];
-    let service = in_stack.filter(|_| !stack.is_empty());
-    let service = service.map(|name| ("com.docker.compose.service", name.to_owned()));
-    let own = own.into_iter().chain(service);
-    labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
-    labels
+/// Fills in the name of the node's default log driver, but not its options, which may be secret.
+fn with_log_driver(node: &Node, mut config: ContainerConfig) -> ContainerConfig {
+    if let Some(spec) = &mut config.spec
+        && node.log_driver.name != "json-file"
+        && spec.log.as_ref().is_none_or(|driver| driver.name.is_empty())
+    {
+        spec.log.get_or_insert_default().name.clone_from(&node.log_driver.name);
+    }
+    config
 }
 
 /// Returns the summary of a task's container, or `None` if the task has no container.
@@ -206,7 +198,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         created_at: task.meta.as_ref().and_then(|meta| meta.created_at),
         state: Some(state),
         ports: status.host_ports(&task.ports).filter(|_| runs).cloned().collect(),
-        labels: labels(task, spec.labels),
+        labels: task::labels(task, spec.labels),
         task_id: task.id.clone(),
         mounts,
         networks: networks.collect(),
@@ -261,7 +253,7 @@ pub(super) fn inspect_standalone(
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
         mounts: mounts(node, &container.id, &spec, &image),
-        config: Some(config),
+        config: Some(with_log_driver(node, config)),
         networks,
         image_config: record.image_config.clone(),
         health_results: checks.last.into(),
@@ -351,7 +343,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     }
     let config = ContainerConfig {
         name: task::name(&task),
-        spec: Some(ContainerSpec { labels: labels(&task, spec.labels.clone()), ..spec.clone() }),
+        spec: Some(ContainerSpec { labels: task::labels(&task, spec.labels.clone()), ..spec.clone() }),
         ..ContainerConfig::default()
     };
     let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
@@ -382,7 +374,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
         mounts: mounts(node, &task.id, &spec, &image),
-        config: Some(config),
+        config: Some(with_log_driver(node, config)),
         networks,
         image_config: image.to_string().unwrap_or_default(),
         health_results: checks.last.into(),
@@ -434,12 +426,12 @@ mod tests {
             slot: 2,
             ..Task::default()
         };
-        let alone = labels(&task, BTreeMap::new());
+        let alone = task::labels(&task, BTreeMap::new());
         assert_eq!(alone["com.docker.swarm.service.name"], "app_web");
         assert_eq!(alone["com.docker.swarm.task.name"], "app_web.2.t1");
         assert!(!alone.contains_key("com.docker.compose.service"));
         let stack = ("com.docker.stack.namespace".to_owned(), "app".to_owned());
-        assert_eq!(labels(&task, [stack].into())["com.docker.compose.service"], "web");
+        assert_eq!(task::labels(&task, [stack].into())["com.docker.compose.service"], "web");
     }
 
     #[test]

@@ -36,8 +36,8 @@ pub(super) async fn logs(
 ) -> Result<OpStream<LogEntry>, OpError> {
     if let Target::Standalone(container) = &target {
         let spec = container.record().config.and_then(|config| config.spec).unwrap_or_default();
-        let driver = spec.log.unwrap_or_default();
-        if driver.name == "none" {
+        let driver = spec.log.as_ref().filter(|driver| !driver.name.is_empty());
+        if driver.unwrap_or(&standalone.node().log_driver).name == "none" {
             return Err(OpError::Conflict(
                 "the container keeps no log (--log-driver none)".to_owned(),
             ));

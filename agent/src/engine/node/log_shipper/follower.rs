@@ -1,0 +1,226 @@
+//! The task that ships one container's log.
+//!
+//! The cursor advances only over lines that have reached the collector's host. After any failure,
+//! reading restarts from the cursor, so lines can be repeated but are not skipped.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_runtime::{CursorReader, LogCursor};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use super::collector::{Batch, Collector, ShipError};
+use super::{Assignment, LogShipper, LogSource, Phase};
+
+const CURSOR_FILE: &str = "cursor.json";
+/// Size of the cursor file. Overwriting it in place is cheap and works on a full disk.
+const CURSOR_SIZE: usize = 256;
+/// Bounds of the interval between looks at a log. It doubles while there is nothing new.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// Bounds of the delay after a failure. It doubles with each consecutive failure.
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the log of a removed container waits for its collector.
+const REMOVED_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The result of one step.
+enum Progress {
+    Sent,
+    /// Everything was sent, but not all of it has arrived yet.
+    InFlight,
+    Delivered,
+}
+
+struct Follower {
+    shipper: LogShipper,
+    id: String,
+    dir: PathBuf,
+    source: Arc<LogSource>,
+    /// The position up to which the log is delivered.
+    cursor: LogCursor,
+    reader: Option<CursorReader>,
+    collector: Option<Collector>,
+    /// The size in bytes, the end and the number of rejected lines of each unconfirmed batch.
+    in_flight: VecDeque<(usize, LogCursor, u64)>,
+    /// The number of failures since the last delivery.
+    failures: u32,
+}
+
+pub(super) async fn run(shipper: LogShipper, id: String, mut orders: watch::Receiver<Assignment>) {
+    let mut follower = Follower::new(&shipper, &id, Arc::clone(&orders.borrow().source));
+    let mut pause = MIN_POLL_INTERVAL;
+    while !shipper.stop.is_cancelled() {
+        // Look at the phase before the log: only then is the log's end known to be final.
+        let Assignment { source, phase } = orders.borrow_and_update().clone();
+        follower.set_source(source);
+        let result = match phase {
+            Phase::Discarded => follower.discard().await,
+            Phase::Removed { at, .. } if at.elapsed() > REMOVED_TIMEOUT => follower.discard().await,
+            _ => follower.step().await,
+        };
+        if phase != Phase::Running {
+            // Old tasks that have a mistyped address must not keep the alert active.
+            shipper.set_error(&id, None);
+        }
+        pause = match result {
+            Ok(Progress::Sent) => {
+                pause = Duration::ZERO;
+                continue;
+            }
+            Ok(Progress::Delivered) if phase != Phase::Running && shipper.finish(&id, &orders) => {
+                return;
+            }
+            Ok(_) => (pause * 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL),
+            Err(error) => follower.fail(&error, phase),
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = shipper.stop.cancelled() => {}
+            _ = orders.changed() => {}
+        }
+    }
+    while follower.confirm().is_ok() && !follower.in_flight.is_empty() {
+        tokio::time::sleep(MIN_POLL_INTERVAL).await;
+    }
+}
+
+impl Follower {
+    fn new(shipper: &LogShipper, id: &str, source: Arc<LogSource>) -> Self {
+        let dir = shipper.root.join(id);
+        let saved = fs::read(dir.join(CURSOR_FILE)).unwrap_or_default();
+        Self {
+            shipper: shipper.clone(),
+            id: id.to_owned(),
+            dir,
+            source,
+            cursor: serde_json::from_slice(&saved).unwrap_or_default(),
+            reader: None,
+            collector: None,
+            in_flight: VecDeque::new(),
+            failures: 0,
+        }
+    }
+
+    /// Switches to the settings of a restarted container once no batch is in flight.
+    fn set_source(&mut self, source: Arc<LogSource>) {
+        if self.in_flight.is_empty() && source != self.source {
+            (self.source, self.collector) = (source, None);
+        }
+    }
+
+    fn take_reader(&mut self) -> CursorReader {
+        self.reader.take().unwrap_or_else(|| CursorReader::new(&self.dir.join("log"), self.cursor))
+    }
+
+    /// Sends the next batch, if there is one.
+    async fn step(&mut self) -> Result<Progress, ShipError> {
+        self.confirm()?;
+        let idle = if self.in_flight.is_empty() { Progress::Delivered } else { Progress::InFlight };
+        if self.reader.as_ref().is_some_and(CursorReader::is_at_end) {
+            return Ok(idle);
+        }
+        let (mut reader, collector) = (self.take_reader(), self.collector.take());
+        let source = Arc::clone(&self.source);
+        let read = spawn_blocking(move || -> Result<(_, _, Batch), ShipError> {
+            let mut collector = collector.map_or_else(|| Collector::new(&source), Ok)?;
+            let batch = collector.read_batch(&mut reader)?;
+            Ok((reader, collector, batch))
+        });
+        let (reader, collector, batch) = read.await.map_err(io::Error::from)??;
+        let end = self.reader.insert(reader).cursor();
+        let collector = self.collector.insert(collector);
+        if batch.lines == 0 {
+            return Ok(idle);
+        }
+        let bytes = batch.bytes.len();
+        let rejected = collector.send(batch).await?;
+        self.in_flight.push_back((bytes, end, rejected));
+        Ok(Progress::Sent)
+    }
+
+    /// Advances the cursor over the batches that have arrived.
+    fn confirm(&mut self) -> Result<(), ShipError> {
+        let Some(collector) = &self.collector else { return Ok(()) };
+        if self.in_flight.is_empty() {
+            return Ok(());
+        }
+        let sent: usize = self.in_flight.iter().map(|(bytes, ..)| bytes).sum();
+        let mut arrived = sent.saturating_sub(collector.unconfirmed_bytes()?);
+        while let Some((bytes, end, rejected)) = self.in_flight.front().copied()
+            && bytes <= arrived
+        {
+            arrived -= bytes;
+            self.in_flight.pop_front();
+            self.advance(end, rejected);
+            if std::mem::take(&mut self.failures) > 0 {
+                tracing::info!(container.id = %self.id, "log shipping has resumed");
+                self.shipper.set_error(&self.id, None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the cursor and counts the lines before it, of which `rejected` were not delivered.
+    fn advance(&mut self, end: LogCursor, rejected: u64) {
+        let shipped = (end.read - self.cursor.read).saturating_sub(rejected);
+        let dropped = end.missed - self.cursor.missed + rejected;
+        if dropped > 0 {
+            tracing::warn!(container.id = %self.id, lines = dropped, "log lines were not shipped");
+        }
+        self.shipper.count(&self.source.driver, |counters| {
+            counters.shipped += shipped;
+            counters.dropped += dropped;
+        });
+        self.cursor = end;
+        if let Err(error) = self.save_cursor() {
+            tracing::debug!(container.id = %self.id, %error, "cannot save the log cursor");
+        }
+    }
+
+    fn save_cursor(&self) -> io::Result<()> {
+        let mut json = serde_json::to_vec(&self.cursor)?;
+        json.resize(CURSOR_SIZE, b' ');
+        let path = self.dir.join(CURSOR_FILE);
+        File::options().write(true).create(true).truncate(false).open(path)?.write_all(&json)
+    }
+
+    /// Reports a failure, rewinds to the cursor and returns the delay before the next attempt.
+    fn fail(&mut self, error: &ShipError, phase: Phase) -> Duration {
+        let LogSource { driver, container, .. } = &*self.source;
+        if self.failures == 0 {
+            tracing::warn!(container.id = %self.id, %driver, %error, "cannot ship logs; retrying");
+        }
+        if phase == Phase::Running {
+            self.shipper.set_error(&self.id, Some(format!("{container} ({driver}): {error}")));
+        }
+        self.shipper.count(driver, |counters| counters.failures += 1);
+        self.rewind();
+        self.failures = self.failures.saturating_add(1);
+        MAX_RETRY_INTERVAL.min(MIN_RETRY_INTERVAL * 2u32.saturating_pow(self.failures - 1))
+    }
+
+    fn rewind(&mut self) {
+        self.reader = None;
+        self.in_flight.clear();
+        self.collector.iter_mut().for_each(Collector::disconnect);
+    }
+
+    /// Counts the rest of the log as dropped.
+    async fn discard(&mut self) -> Result<Progress, ShipError> {
+        self.rewind();
+        let mut reader = self.take_reader();
+        let skipped = spawn_blocking(move || {
+            while let Ok(Some(_)) = reader.next_ready() {}
+            reader.cursor()
+        });
+        let end = skipped.await.map_err(io::Error::from)?;
+        self.advance(end, end.read - self.cursor.read);
+        Ok(Progress::Delivered)
+    }
+}
