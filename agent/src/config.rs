@@ -337,7 +337,11 @@ impl Arguments {
             userns_remap: self.userns_remap.or(file.userns_remap),
             strict_mounts: self.strict_mounts || file.strict_mounts,
             default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
-            log_driver: log_driver::parse(self.log_driver.or(file.log_driver), &self.log_opts, file.log_opts)?,
+            log_driver: log_driver::parse(
+                self.log_driver.or(file.log_driver),
+                &self.log_opts,
+                file.log_opts,
+            )?,
             firewall: firewall(self.firewall, file.firewall)?,
             allow_forwarding: self.allow_forwarding || file.allow_forwarding,
             generic_resources: generic_resources::parse(&generic_resources)?,

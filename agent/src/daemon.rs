@@ -33,8 +33,8 @@ use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    HealthResults, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports, Restarts,
-    Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
+    HealthResults, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports,
+    Restarts, Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
 };
 use crate::engine::ops::usage::UsageMonitor;
 use crate::engine::standalone::StandaloneContainers;
@@ -193,7 +193,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     if systemd::is_shutting_down().await {
         shutdown::stop_containers(&tasks, &standalone).await;
     } else {
-    close(&config, &node, &tasks, &standalone).await;
+        close(&config, &node, &tasks, &standalone).await;
     }
     node.log_shipper.shutdown().await;
     result
@@ -485,7 +485,11 @@ fn node_info(config: &Config, node: &Node, listen: SocketAddr) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         name: node.name.clone(),
-        description: host::describe(&config.generic_resources, &config.labels, &config.log_driver.name),
+        description: host::describe(
+            &config.generic_resources,
+            &config.labels,
+            &config.log_driver.name,
+        ),
         data_dir: config.data_dir.display().to_string(),
         listen_address: listen.to_string(),
         cgroups: node.runtime.cgroup_mode().to_string(),

@@ -175,7 +175,8 @@ async fn run_session(
     let mut hosts = node.peer_addresses.subscribe();
     let mut conflicts = node.network.port_conflicts();
     conflicts.mark_changed();
-    let mut description = crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
+    let mut description =
+        crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
     description.volumes = volumes.borrow_and_update().clone();
     let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
     description.metrics_port = metrics.map_or(0, |address| address.port().into());

@@ -16,6 +16,7 @@ mod logs;
 mod manifest;
 mod network;
 mod node;
+mod notify;
 mod port_forward;
 mod prune;
 mod registry;
@@ -23,6 +24,7 @@ mod secret;
 mod secrets_configs;
 mod service;
 mod stack;
+mod status;
 mod system;
 mod tasks;
 mod usage;
@@ -104,6 +106,11 @@ enum Command {
     Version(info::Version),
     /// Display information about the cluster and this node
     Info(inspect::FormatArgs),
+    /// Show cluster health and active alerts; exit with 1 if there are any
+    Status(status::Status),
+    /// Manage where alerts are sent
+    #[command(subcommand)]
+    Notify(notify::Command),
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -296,6 +303,8 @@ async fn dispatch(
         | Command::Complete(_)
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),
         Command::Info(args) => info::info(client, &args).await,
+        Command::Status(args) => status::run(client, &args).await,
+        Command::Notify(command) => notify::run(client, command).await,
         Command::Cluster(command) => cluster::run(client, command).await,
         Command::Node(command) => node::run(client, command).await,
         Command::Stack(command) => stack::run(client, command, load).await,

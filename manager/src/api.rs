@@ -1,6 +1,7 @@
 //! The control API: serves cluster state, and validates each write and commits it as one change
 //! set.
 
+mod alerts;
 mod audit;
 mod cluster;
 mod control;

@@ -2,6 +2,7 @@
 //! the leader's control loops, agent sessions, the cluster CA and the control API. It never handles
 //! containers, images or network interfaces directly.
 
+mod alerts;
 mod api;
 pub mod backup;
 mod bootstrap;

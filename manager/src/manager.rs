@@ -25,13 +25,13 @@ use crate::ca::{ClusterCa, Credentials, NodeCertificate};
 use crate::dispatcher::{ConcurrencyLimit, Dispatcher};
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
-use crate::leader;
 use crate::leader_proxy::LeaderProxy;
 use crate::linearizable_read::not_leader;
 use crate::logs::LogBroker;
 use crate::peers::Peers;
 use crate::raft::{self, BootstrapMode, DataKey, Raft, RaftConfig, RaftError};
 use crate::transport::{self, RaftService, Sender};
+use crate::{alerts, leader};
 
 /// Configuration for a [`Manager`].
 pub struct ManagerConfig {
@@ -69,6 +69,7 @@ pub struct Manager {
     /// Whether the bootstrap state has been committed.
     bootstrapped: watch::Receiver<bool>,
     leader: JoinHandle<()>,
+    quorum: JoinHandle<()>,
 }
 
 impl Manager {
@@ -112,7 +113,8 @@ impl Manager {
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
         let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
-        Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader })
+        let quorum = tokio::spawn(alerts::quorum::watch(raft.clone()));
+        Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader, quorum })
     }
 
     /// Returns the control API service for user clients.
@@ -234,6 +236,7 @@ impl Manager {
     pub async fn shutdown(&self) {
         leader::hand_over(&self.raft).await;
         self.leader.abort();
+        self.quorum.abort();
         self.raft.shutdown().await;
     }
 }
@@ -241,5 +244,6 @@ impl Manager {
 impl Drop for Manager {
     fn drop(&mut self) {
         self.leader.abort();
+        self.quorum.abort();
     }
 }

@@ -36,7 +36,7 @@ enum Outcome {
 
 fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Outcome {
     if server == Peer::Worker
-        && ["NodeCa", "Dispatcher", "Raft", "Secrets", "Configs", "Stacks", "Control"]
+        && ["NodeCa", "Dispatcher", "Raft", "Alerts", "Secrets", "Configs", "Stacks", "Control"]
             .contains(&service)
     {
         return Outcome::NotServed;
@@ -50,7 +50,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager
         }
-        "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
+        "Alerts" | "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
         "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };

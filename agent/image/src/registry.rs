@@ -23,10 +23,10 @@ mod upload;
 pub(crate) mod url_fetch;
 
 pub use config::{ClientCertificate, HostConfig, RegistryConfig, TlsFiles};
-pub use tls::config as tls_config;
 pub use credentials::{Credentials, RegistryCredentials};
 pub use error::RegistryError;
 pub use mirror::{Mirror, MirrorError};
+pub use tls::config as tls_config;
 
 pub(crate) use backoff::Backoff;
 pub(crate) use manifests::Fetched;

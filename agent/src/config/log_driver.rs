@@ -23,7 +23,8 @@ pub(super) fn parse(
     mut options: BTreeMap<String, String>,
 ) -> anyhow::Result<LogDriver> {
     for flag in flags {
-        let (name, value) = flag.split_once('=').context("invalid --log-opt: expected NAME=VALUE")?;
+        let (name, value) =
+            flag.split_once('=').context("invalid --log-opt: expected NAME=VALUE")?;
         options.insert(name.to_owned(), value.to_owned());
     }
     let built_in = LogDriver { name: "json-file".to_owned(), ..LogDriver::default() };

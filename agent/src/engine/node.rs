@@ -28,7 +28,9 @@ use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
-use shoal_proto::v1::{GenericResource, LogDriver, NodeWarnings, Task, Ulimit, UnschedulableReason, VolumeStep};
+use shoal_proto::v1::{
+    GenericResource, LogDriver, NodeWarnings, Task, Ulimit, UnschedulableReason, VolumeStep,
+};
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 

@@ -9,7 +9,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Common Commands",
         &["stack", "run", "exec", "ps", "logs", "inspect", "build", "images", "dashboard"],
     ),
-    ("Cluster Commands", &["cluster", "config", "node", "registry", "secret", "service"]),
+    (
+        "Cluster Commands",
+        &["cluster", "config", "node", "notify", "registry", "secret", "service", "status"],
+    ),
     (
         "Management Commands",
         &["builder", "container", "context", "image", "manifest", "network", "system", "volume"],

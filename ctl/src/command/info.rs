@@ -202,7 +202,10 @@ mod tests {
             managers: 1,
             nodes: 2,
             cgroups: "v2".to_owned(),
-description: Some(shoal_proto::v1::NodeDescription { log_driver: "json-file".to_owned(), ..Default::default() }),
+            description: Some(shoal_proto::v1::NodeDescription {
+                log_driver: "json-file".to_owned(),
+                ..Default::default()
+            }),
             ..GetInfoResponse::default()
         };
         let containers = [state(ContainerStatus::Running), state(ContainerStatus::Exited)];

@@ -6,6 +6,7 @@
 
 mod cron;
 mod dependency;
+pub(crate) mod diagnosis;
 mod fencing;
 mod global;
 mod job;

@@ -36,6 +36,7 @@ macro_rules! services {
 }
 
 services! {
+    alerts_server::AlertsServer,
     audit_server::AuditServer,
     configs_server::ConfigsServer,
     control_server::ControlServer,

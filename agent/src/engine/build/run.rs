@@ -136,8 +136,8 @@ impl CommandRunner {
             name: HOSTNAME,
             spec: &spec,
             image: &image,
-image_id: "",
-labels: &spec.labels,
+            image_id: "",
+            labels: &spec.labels,
             sandbox: &sandbox,
             console_size: (0, 0),
         };

@@ -57,7 +57,9 @@ pub(super) fn prepare(
     match driver.name.as_str() {
         "none" => config.path = PathBuf::new(),
         "journald" => config.journal = journal_fields(&driver, &context, &env)?,
-        name if log::is_remote(name) => source = Some(LogSource::new(driver, &context, &env, args)?),
+        name if log::is_remote(name) => {
+            source = Some(LogSource::new(driver, &context, &env, args)?)
+        }
         _ => {}
     }
     node.log_shipper.container_starting(params.id, source);
@@ -98,7 +100,8 @@ fn journal_fields(
         ("SYSLOG_IDENTIFIER", &tag),
         ("IMAGE_NAME", &container.image),
     ];
-    Ok(own.into_iter()
+    Ok(own
+        .into_iter()
         .chain(more.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         .map(|(name, value)| format!("{name}={}\n", value.replace('\n', " ")))
         .collect())

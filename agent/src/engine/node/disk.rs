@@ -71,7 +71,8 @@ fn update_warning(node: &Node) {
         // As in df(1), the space that is reserved for root does not count.
         let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
         let dir = node.data_dir.display();
-        (percent >= limit).then(|| format!("{dir} has used {WARNING_PERCENT}% or more of its {what}"))
+        (percent >= limit)
+            .then(|| format!("{dir} has used {WARNING_PERCENT}% or more of its {what}"))
     });
     if warning.is_some() != was_warning {
         node.warnings.send_modify(|warnings| warnings.disk = warning.unwrap_or_default());

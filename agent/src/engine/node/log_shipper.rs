@@ -52,7 +52,10 @@ enum Phase {
     Running,
     Stopped,
     /// The log, of `bytes` bytes, is deleted once it is delivered.
-    Removed { at: Instant, bytes: u64 },
+    Removed {
+        at: Instant,
+        bytes: u64,
+    },
     /// The log of a removed container is deleted although it is not delivered.
     Discarded,
 }

@@ -189,8 +189,8 @@ impl StandaloneContainers {
             name: &config.name,
             spec: &spec,
             image: &image,
-image_id: &record.image_id,
-labels: &spec.labels,
+            image_id: &record.image_id,
+            labels: &spec.labels,
             sandbox: &sandbox,
             console_size: (config.console_columns, config.console_rows),
         };

@@ -95,8 +95,8 @@ fn remove_log(node: &Node, task: String) {
     }
     tokio::spawn(async move {
         if let Some(shipped) = shipped {
- shipped.await;
-}
+            shipped.await;
+        }
         let until = Instant::now() + READERS_TIMEOUT;
         while is_log_read(&log) && Instant::now() < until {
             tokio::time::sleep(READERS_POLL_INTERVAL).await;

@@ -228,8 +228,8 @@ pub(super) async fn start(
         name: &name(task),
         spec: &spec,
         image: &image.config,
-image_id: &image.id.to_string(),
-labels: &labels(task, spec.labels.clone()),
+        image_id: &image.id.to_string(),
+        labels: &labels(task, spec.labels.clone()),
         sandbox: &sandbox,
         console_size: (0, 0),
     };
@@ -295,7 +295,10 @@ pub(crate) fn name(task: &Task) -> String {
 }
 
 /// Adds the labels that Swarm and Compose set on containers, for tools that filter by them.
-pub(crate) fn labels(task: &Task, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+pub(crate) fn labels(
+    task: &Task,
+    mut labels: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
     let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
     let own = [

@@ -454,8 +454,9 @@ impl Updater<'_> {
                 UpdateFailureAction::Rollback if !is_rollback => match self.rollback_target() {
                     Ok(earlier) => {
                         let (store, text) = (self.store, summary.failure_message());
-                        let back =
+                        let mut back =
                             revision::roll_back_to(store, self.service, earlier, &text, context);
+                        back.service.update.after_failure = true;
                         back.put(store, context, changes);
                         return None;
                     }

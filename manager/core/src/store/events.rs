@@ -198,6 +198,10 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (old, Object::Node(new)) => node(node_of(old.as_ref()), new),
             (old, Object::Stack(new)) => stack(stack_of(old.as_ref()), new),
             (Some(Object::Certificate(old)), Object::Certificate(new)) => certificate(old, new),
+            (None, Object::Alert(new)) => Some(alert("raise", new)),
+            (None, Object::Notifier(new)) => {
+                Some(EntryBuilder::new("notifier", "create", new.id, &new.name))
+            }
             (None, Object::Network(new)) => Some(network("create", new)),
             (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
@@ -208,6 +212,10 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
         },
         Event::Deleted(object) => match object {
             Object::Node(old) => Some(EntryBuilder::new("node", "remove", old.id, &old.spec.name)),
+            Object::Alert(old) => Some(alert("resolve", old)),
+            Object::Notifier(old) => {
+                Some(EntryBuilder::new("notifier", "remove", old.id, &old.name))
+            }
             Object::Network(old) => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
             Object::Payload(old) if secrets_configs::emits_events(old.kind()) => store
@@ -218,6 +226,11 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             _ => None,
         },
     }
+}
+
+fn alert(action: &str, alert: &super::Alert) -> EntryBuilder {
+    EntryBuilder::new("alert", action, alert.id, alert.condition.name())
+        .with("subject", format!("{} {}", alert.subject.kind, alert.subject.name))
 }
 
 fn service_of(object: Option<&Object>) -> Option<&Service> {

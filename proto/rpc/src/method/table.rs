@@ -9,6 +9,7 @@ use super::TargetField::{Header, Single};
 
 /// The methods of each service.
 pub(super) const SERVICES: &[(&str, &[Method])] = &[
+    ("shoal.v1.Alerts", ALERTS),
     ("shoal.v1.Audit", AUDIT),
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
@@ -31,6 +32,14 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("grpc.health.v1.Health", HEALTH),
     ("grpc.reflection.v1.ServerReflection", SERVER_REFLECTION),
     ("grpc.reflection.v1alpha.ServerReflection", SERVER_REFLECTION),
+];
+
+const ALERTS: &[Method] = &[
+    rpc("GetClusterStatus", Operator, Manager).viewer(),
+    rpc("CreateNotifier", Operator, Leader),
+    rpc("ListNotifiers", Operator, Manager),
+    rpc("RemoveNotifier", Operator, Leader),
+    rpc("TestNotifier", Operator, Leader),
 ];
 
 const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)];

@@ -64,7 +64,13 @@ impl Gelf {
             level => level.parse().map(Compression::new).unwrap_or_default(),
         };
         let compression = source.option("gelf-compression-type").to_owned();
-        Self { host: source.node.clone(), fields: source.fields.clone(), scheme, compression, level }
+        Self {
+            host: source.node.clone(),
+            fields: source.fields.clone(),
+            scheme,
+            compression,
+            level,
+        }
     }
 
     fn compress(&self, json: Vec<u8>) -> io::Result<Vec<u8>> {

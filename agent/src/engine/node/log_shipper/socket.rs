@@ -151,7 +151,10 @@ impl Connection {
     }
 }
 
-async fn write(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), batch: &Batch) -> io::Result<()> {
+async fn write(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    batch: &Batch,
+) -> io::Result<()> {
     // This read detects a closed connection and consumes TLS session tickets.
     if stream.read(&mut [0; 64]).now_or_never().transpose()? == Some(0) {
         return Err(ErrorKind::ConnectionReset.into());

@@ -32,7 +32,8 @@ impl Syslog {
         let tag: String = source.tag.chars().take(MAX_TAG_LEN).collect();
         // A newline would forge a message, and a space would shift the header's fields.
         let tag = tag.replace(char::is_whitespace, "_");
-        let (host, pid, format) = (&source.node, std::process::id(), source.option("syslog-format"));
+        let (host, pid, format) =
+            (&source.node, std::process::id(), source.option("syslog-format"));
         let (time_format, origin) = match format {
             "rfc5424" => ("1 %FT%T%:z", format!("{host} {tag} {pid} {tag} -")),
             "rfc5424micro" => ("1 %FT%T%.6f%:z", format!("{host} {tag} {pid} {tag} -")),

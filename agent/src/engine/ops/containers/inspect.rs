@@ -343,7 +343,10 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     }
     let config = ContainerConfig {
         name: task::name(&task),
-        spec: Some(ContainerSpec { labels: task::labels(&task, spec.labels.clone()), ..spec.clone() }),
+        spec: Some(ContainerSpec {
+            labels: task::labels(&task, spec.labels.clone()),
+            ..spec.clone()
+        }),
         ..ContainerConfig::default()
     };
     let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();

@@ -54,6 +54,11 @@ pub(super) fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupP
     })
 }
 
+/// Returns whether a stack declares a policy for the volume.
+pub(crate) fn has_policy(store: &Store, volume: &str) -> bool {
+    all(store).any(|(_, name, _)| name == volume)
+}
+
 /// Returns the policy of a declared volume. The retention rules do not apply to a `repository` that
 /// overrides the policy's.
 pub(super) fn effective(

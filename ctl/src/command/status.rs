@@ -1,0 +1,66 @@
+//! `ctl status`: cluster health and the active alerts.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use shoal_proto::v1::alerts_client::AlertsClient;
+use shoal_proto::v1::{GetClusterStatusRequest, GetClusterStatusResponse, HealthCount};
+
+use crate::client::Client;
+use crate::ui::{output, time};
+
+#[derive(Debug, Args)]
+pub(crate) struct Status {
+    /// Output format
+    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
+    format: String,
+}
+
+pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCode> {
+    let mut alerts = AlertsClient::new(client.transport());
+    let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+    match args.format.as_str() {
+        "json" => output::document(&output::api(&status))?,
+        _ => print(&status)?,
+    }
+    Ok(if status.alerts.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
+    let ratio = |count: Option<HealthCount>| {
+        let count = count.unwrap_or_default();
+        format!("{}/{}", count.healthy, count.total)
+    };
+    let (leader, outdated) = match status.leader.as_str() {
+        "" => ("no leader".to_owned(), " (last known)"),
+        name => (format!("leader {name}"), ""),
+    };
+    let notifiers = match status.notifiers.unwrap_or_default() {
+        HealthCount { total: 0, .. } => "none; add one with \"ctl notify add\"".to_owned(),
+        HealthCount { healthy, total } if healthy == total => total.to_string(),
+        HealthCount { healthy, total } => {
+            format!("{} of {total} failing; see \"ctl notify ls\"", total.saturating_sub(healthy))
+        }
+    };
+    output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
+    output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
+    output::line(format!("Services:  {} healthy{outdated}", ratio(status.services)))?;
+    output::line(format!("Notifiers: {notifiers}"))?;
+    match status.alerts.len() {
+        0 => output::line("Alerts:    none")?,
+        count => output::line(format!("Alerts:    {count}"))?,
+    }
+    for alert in &status.alerts {
+        let severity = alert.severity().name().to_uppercase();
+        let since = time::ago(alert.meta.as_ref().and_then(|meta| meta.created_at.as_ref()));
+        output::line("")?;
+        output::line(format!(
+            "{severity} {} ({})",
+            alert.condition().name(),
+            since.to_lowercase()
+        ))?;
+        output::line(format!("  {}", output::capitalized(&alert.summary)))?;
+        output::line(format!("  Next step: {}", alert.next_step))?;
+    }
+    Ok(())
+}

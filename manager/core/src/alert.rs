@@ -1,0 +1,115 @@
+//! Alerts: finds the cluster's problems, keeps one stored alert for each, and queues notifications.
+//!
+//! An alert and its notifications are committed together, so a leader change loses neither. To add
+//! a condition, add a value to `AlertCondition` and report it in `conditions`.
+
+mod conditions;
+pub mod notifier;
+pub mod outbox;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::AlertId;
+use shoal_proto::api::time::{abs_diff, timestamp};
+use shoal_proto::v1::{AlertCondition, Notification};
+
+use crate::clock_random::Context;
+use crate::store::{Alert, Changes, Notifier, Object, Store};
+
+pub use conditions::quorum_lost;
+
+/// Maximum number of alerts that one pass writes, which bounds the size of a Raft entry.
+const MAX_CHANGES: usize = 500;
+/// Time without a recovery after which a problem no longer counts as recurring.
+const FLAP_RESET_PERIOD: Duration = Duration::from_secs(2 * 3600);
+/// Seconds for which the first, second, third and any later recovery is held back.
+const RECOVERY_DELAYS: [u64; 4] = [0, 60, 600, 3600];
+
+/// A condition and the ID of its subject.
+type ProblemKey = (AlertCondition, String);
+
+fn key(alert: &Alert) -> ProblemKey {
+    (alert.condition, alert.subject.id.clone())
+}
+
+/// The leader's timers. Losing them only delays a new alert or hastens a recovery message.
+#[derive(Debug, Clone, Default)]
+pub struct Evaluator {
+    /// When each current problem was first seen.
+    first_seen: BTreeMap<ProblemKey, SystemTime>,
+    /// How often each recent problem has ended, and when it last did.
+    recoveries: BTreeMap<ProblemKey, (usize, SystemTime)>,
+}
+
+impl Evaluator {
+    /// Returns whether a later pass can have a different result although its inputs are unchanged.
+    #[must_use]
+    pub fn depends_on_time(&self) -> bool {
+        !self.first_seen.is_empty()
+    }
+
+    /// Raises, updates and resolves alerts. `unreachable` holds the Raft IDs of the managers that
+    /// the leader cannot reach. Returns the state to continue with once `changes` are committed.
+    #[must_use]
+    pub fn run(
+        &self,
+        store: &Store,
+        unreachable: &BTreeSet<u64>,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Self {
+        let now = context.now;
+        let mut next = Self { first_seen: BTreeMap::new(), recoveries: self.recoveries.clone() };
+        next.recoveries.retain(|_, (_, at)| abs_diff(now, *at) < FLAP_RESET_PERIOD);
+        let mut active: BTreeMap<_, _> = store.alerts().map(|alert| (key(alert), alert)).collect();
+        let problems = conditions::scan(store, &active, unreachable, now);
+        let mut notifications = Vec::new();
+        for (key, mut alert) in problems {
+            let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since));
+            match active.remove(&key) {
+                _ if changes.as_slice().len() >= MAX_CHANGES => {}
+                Some(old) => {
+                    (alert.id, alert.meta) = (old.id, old.meta.clone());
+                    if alert != **old {
+                        changes.update(context, alert);
+                    }
+                }
+                None if now >= since + conditions::grace_period(alert.condition) => {
+                    alert.id = AlertId::from_random(context.bits());
+                    alert.meta.created_at = context.stamp();
+                    notifications.push(outbox::raised(&alert));
+                    changes.create(context, alert);
+                }
+                None => {}
+            }
+            next.first_seen.insert(key, since);
+        }
+        for (key, alert) in active {
+            changes.delete(&Object::Alert(Arc::clone(alert)));
+            notifications.push(Notification {
+                resolved_at: Some(context.stamp()),
+                not_before: next.record_recovery(key, now).map(timestamp),
+                ..outbox::raised(alert)
+            });
+        }
+        for notifier in store.notifiers().filter(|_| !notifications.is_empty()) {
+            let mut notifier = Notifier::clone(notifier);
+            outbox::enqueue(&mut notifier.outbox, &notifications, now);
+            changes.update(context, notifier);
+        }
+        next
+    }
+
+    /// Counts the end of a problem. Returns when to announce it, or `None` for immediately.
+    fn record_recovery(&mut self, key: ProblemKey, now: SystemTime) -> Option<SystemTime> {
+        let earlier = self.recoveries.get(&key).map_or(0, |(count, _)| *count);
+        self.recoveries.insert(key, (earlier + 1, now));
+        let delay = RECOVERY_DELAYS[earlier.min(RECOVERY_DELAYS.len() - 1)];
+        (delay > 0).then(|| now + Duration::from_secs(delay))
+    }
+}
+
+#[cfg(test)]
+mod tests;

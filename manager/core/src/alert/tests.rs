@@ -1,0 +1,168 @@
+use std::num::NonZeroU64;
+
+use shoal_proto::v1::{
+    Health, NodeAvailability, NodeState, NodeWarnings, NotifierKind, TaskState, UpdateState,
+};
+use shoal_proto::{TaskId, VolumeId};
+
+use super::*;
+use crate::store::{Key, Service, Task, Volume};
+use crate::testing::{Cluster, node, service, task};
+
+const NONE: [&str; 0] = [];
+
+#[derive(Default)]
+struct Fixture {
+    cluster: Cluster,
+    evaluator: Evaluator,
+    unreachable: BTreeSet<u64>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let mut fixture = Self::default();
+        fixture.cluster.commit(|store, context, changes| {
+            notifier::create(store, "ops", NotifierKind::Webhook, "", context, changes).unwrap()
+        });
+        fixture
+    }
+
+    /// Advances the clock, evaluates, and returns the conditions of the active alerts.
+    fn after(&mut self, seconds: u64) -> Vec<String> {
+        self.cluster.now += Duration::from_secs(seconds);
+        self.evaluator = self.cluster.commit(|store, context, changes| {
+            self.evaluator.run(store, &self.unreachable, context, changes)
+        });
+        self.cluster.store.alerts().map(|alert| alert.condition.name()).collect()
+    }
+
+    /// Delivers the due notifications and returns whether each was a recovery.
+    fn deliver(&mut self) -> Vec<bool> {
+        let mut notifier = Notifier::clone(self.cluster.store.notifiers().next().unwrap());
+        let batch = outbox::due(&notifier.outbox, self.cluster.now).unwrap_or_default();
+        outbox::acknowledge(&mut notifier.outbox, &batch, self.cluster.now);
+        self.cluster.put(notifier);
+        batch.notifications.iter().map(|sent| sent.resolved_at.is_some()).collect()
+    }
+
+    fn set_node(&mut self, number: u128, state: NodeState) {
+        let mut node = node(number);
+        node.status.set_state(state);
+        self.cluster.put(node);
+    }
+
+    /// Adds a task to the first slot of `service`.
+    fn add_task(&mut self, number: u128, service: &Service, state: TaskState, edit: fn(&mut Task)) {
+        let mut task = task(number, service, 1);
+        task.status.set_state(state);
+        task.status.since = Some(timestamp(self.cluster.now));
+        edit(&mut task);
+        self.cluster.put(service.clone());
+        self.cluster.put(task);
+    }
+}
+
+#[test]
+fn undelivered_alert_survives_its_recovery_and_a_leader_change() {
+    let mut fixture = Fixture::new();
+    fixture.set_node(1, NodeState::Down);
+    assert_eq!(fixture.after(1), ["node_down"]);
+    fixture.cluster.store = Store::restore(fixture.cluster.store.snapshot()).unwrap();
+    fixture.evaluator = Evaluator::default();
+    assert_eq!(fixture.after(1), ["node_down"]);
+    fixture.set_node(1, NodeState::Ready);
+    assert_eq!(fixture.after(1), NONE);
+    assert_eq!(fixture.deliver(), [false, true]);
+    assert!(fixture.deliver().is_empty());
+}
+
+#[test]
+fn flapping_sends_few_messages_and_a_final_recovery() {
+    for period in [2, 100, 1000] {
+        let mut fixture = Fixture::new();
+        let mut sent = Vec::new();
+        for state in [NodeState::Down, NodeState::Ready].repeat(100) {
+            fixture.set_node(1, state);
+            fixture.after(0);
+            fixture.after(period);
+            sent.extend(fixture.deliver());
+        }
+        fixture.after(3600);
+        sent.extend(fixture.deliver());
+        assert!(sent.len() <= 8, "{period}: {sent:?}");
+        assert_eq!(sent, [false, true].repeat(sent.len() / 2), "{period}");
+    }
+}
+
+#[test]
+fn large_outage_has_bounded_passes_and_queues() {
+    let mut fixture = Fixture::new();
+    (1..=600).for_each(|number| fixture.set_node(number, NodeState::Down));
+    assert_eq!((fixture.after(1).len(), fixture.after(1).len()), (MAX_CHANGES, 600));
+    let outbox = &fixture.cluster.store.notifiers().next().unwrap().outbox;
+    assert_eq!((outbox.pending.len(), outbox.omitted), (100, 500));
+}
+
+#[test]
+fn node_problems_wait_for_their_grace_period_and_outlast_an_outage() {
+    let mut fixture = Fixture::new();
+    let mut node = node(1);
+    node.raft_id = NonZeroU64::new(7);
+    node.status.warnings = Some(NodeWarnings { disk: "full".to_owned(), ..Default::default() });
+    fixture.cluster.put(node.clone());
+    fixture.unreachable.insert(7);
+    assert_eq!(fixture.after(0), ["disk_nearly_full"]);
+    assert_eq!(fixture.after(30), ["disk_nearly_full", "manager_unreachable"]);
+    node.status.set_state(NodeState::Down);
+    node.spec.set_availability(NodeAvailability::Drain);
+    fixture.cluster.put(node.clone());
+    assert_eq!(fixture.after(1), ["disk_nearly_full", "manager_unreachable", "node_down"]);
+    node.raft_id = None;
+    fixture.cluster.put(node);
+    assert_eq!(fixture.after(1), NONE, "a drained worker may be down");
+}
+
+#[test]
+fn slow_crash_loop_lasts_until_a_task_is_stable() {
+    let (mut fixture, web) = (Fixture::new(), service(1, "web", 1));
+    for number in 1..=3 {
+        assert_eq!(fixture.after(30), NONE);
+        fixture.add_task(number, &web, TaskState::Failed, |_| ());
+    }
+    assert_eq!(fixture.after(0), ["crash_loop"]);
+    fixture.add_task(4, &web, TaskState::Running, |_| ());
+    assert_eq!(fixture.after(59), ["crash_loop"]);
+    assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
+fn task_problems_are_raised_and_resolved() {
+    let (mut fixture, web) = (Fixture::new(), service(1, "web", 1));
+    fixture.add_task(1, &web, TaskState::Pending, |task| task.status.error = "no node".to_owned());
+    assert_eq!(fixture.after(0), NONE);
+    assert_eq!(fixture.after(10), ["service_unschedulable"]);
+    fixture.cluster.delete(Key::Task(TaskId::from_bits(1)));
+    fixture.add_task(2, &web, TaskState::Failed, |task| task.status.oom_killed = true);
+    assert_eq!(fixture.after(1), ["oom_kill"]);
+    fixture.add_task(3, &web, TaskState::Running, |task| task.status.set_health(Health::Unhealthy));
+    assert_eq!(fixture.after(600), ["service_unhealthy"]);
+    fixture.cluster.put(web.marked_for_removal());
+    assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
+fn automatic_rollback_and_manual_backup_failures_expire() {
+    let (mut fixture, mut web) = (Fixture::new(), service(1, "web", 1));
+    let now = Some(timestamp(fixture.cluster.now));
+    web.update.set_state(UpdateState::RolledBack);
+    web.update.started_at = now;
+    fixture.cluster.put(web.clone());
+    assert_eq!(fixture.after(1), NONE, "a user asked for the rollback");
+    web.update.after_failure = true;
+    fixture.cluster.put(web);
+    let mut volume = Volume::with_id(VolumeId::from_bits(1), "data");
+    (volume.backup.error, volume.backup.attempted_at) = ("denied".to_owned(), now);
+    fixture.cluster.put(volume);
+    assert_eq!(fixture.after(1), ["deploy_failed", "backup_failed"]);
+    assert_eq!(fixture.after(3600), NONE);
+}
