@@ -115,7 +115,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         managers.clone(),
         credentials.clone(),
     );
-    let api = UserApi::new(router, managers.clone());
+    let api = UserApi::new(router, managers.clone(), role.clone(), node.name.clone());
 
     let mut tasks = Tasks::new(node.clone());
     if node.statuses.has_lost_assignments() {

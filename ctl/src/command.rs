@@ -27,6 +27,7 @@ mod stack;
 mod status;
 mod system;
 mod tasks;
+mod token;
 mod usage;
 mod volume;
 
@@ -178,6 +179,9 @@ enum Command {
     Dashboard(dashboard::Dashboard),
     /// Forward local TCP ports to a service or container
     PortForward(port_forward::PortForward),
+    /// Manage API tokens
+    #[command(subcommand)]
+    Token(token::Command),
     /// Log in to a registry
     Login(login::Login),
     /// Log out from a registry
@@ -329,6 +333,7 @@ async fn dispatch(
         Command::Registry(command) => registry::run(client, command).await,
         Command::Dashboard(args) => dashboard::run(client, args).await,
         Command::PortForward(args) => port_forward::run(client, args).await,
+        Command::Token(command) => token::run(client, command).await,
         Command::Login(args) => login::login(client, args).await,
         Command::Logout(args) => login::logout(client, args).await,
         Command::System(command) => system::run(client, command).await,

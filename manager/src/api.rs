@@ -111,7 +111,9 @@ impl Api {
     /// Checks that the user may make `changes`. See [`Policy::authorize_changes`].
     fn authorize_changes(&self, store: &Store, changes: &mut Changes) -> Result<(), Status> {
         match self.user.as_ref().filter(|user| !user.is_admin()) {
-            Some(user) => Ok(Policy::new(store, &user.access).authorize_changes(changes)?),
+            Some(user) => Policy::new(store, &user.access)
+                .authorize_changes(changes)
+                .map_err(error::denied_status),
             None => Ok(()),
         }
     }

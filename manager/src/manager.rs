@@ -23,6 +23,7 @@ use crate::api::{Api, AttributedApi, NodeInfo};
 use crate::bootstrap::Bootstrap;
 use crate::ca::{ClusterCa, Credentials, NodeCertificate};
 use crate::dispatcher::{ConcurrencyLimit, Dispatcher};
+use crate::gate::Gate;
 use crate::join::{self, NodeCa};
 use crate::keys::UnlockKey;
 use crate::leader_proxy::LeaderProxy;
@@ -121,6 +122,12 @@ impl Manager {
     #[must_use]
     pub fn control_service(&self) -> LeaderProxy {
         LeaderProxy::new(AttributedApi(self.api.clone()), self.raft.clone(), self.peers.clone())
+    }
+
+    /// Creates the checkpoint for the calls that users make on this node.
+    #[must_use]
+    pub fn gate(&self) -> Gate {
+        Gate::new(self.raft.clone(), self.control_service())
     }
 
     /// Returns the manager's services for the node port. Requests are authorized against the store

@@ -124,6 +124,8 @@ pub enum ImageError {
     NoManager,
     #[error("image {0} not found on this node; pull or import it first")]
     NotFound(String),
+    #[error("permission denied: image {0} is outside your stacks and needs the grant image={0}")]
+    OtherStack(String),
     #[error("image ID {prefix} is ambiguous: {}; use a longer prefix", list(.candidates))]
     Ambiguous { prefix: String, candidates: Vec<String> },
     #[error("image {image} is used by {}; remove those containers first, or force its removal", list(.users))]

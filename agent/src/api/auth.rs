@@ -1,8 +1,8 @@
 //! The agent's inputs to [`shoal_rpc::auth`]: local users, and its view of the cluster's nodes.
 
 use http::Request;
-use shoal_proto::v1::Author;
-use shoal_rpc::auth::{Members, Principal};
+use shoal_proto::v1::{Author, UserRole};
+use shoal_rpc::auth::{Members, Principal, User};
 use shoal_rpc::identity::NodeIdentity;
 use tonic::Status;
 use tonic::transport::server::UdsConnectInfo;
@@ -15,7 +15,8 @@ use crate::host::user;
 pub(crate) fn local_user<B>(request: &Request<B>, node_name: &str) -> Principal {
     let peer = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
     let user = peer.map(|peer| user::of_process(peer.uid(), peer.pid()));
-    Principal::User(Author { user: user.unwrap_or_default(), node: node_name.to_owned() })
+    let author = Author { user: user.unwrap_or_default(), node: node_name.to_owned() };
+    Principal::User(User::new(author, UserRole::Admin))
 }
 
 /// Checks membership against the leader's latest report, because a worker has no store. Every peer

@@ -1,6 +1,9 @@
 //! The entry point for all calls by users, whichever listener or front end received them.
 
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
+use shoal_manager::Gate;
+use shoal_proto::StatusExt as _;
+use shoal_proto::v1::ErrorReason;
 use shoal_rpc::auth::{Principal, authorize};
 use shoal_rpc::client::Transport;
 use tokio_util::task::TaskTracker;
@@ -10,6 +13,7 @@ use tower::Service as _;
 
 use super::{DetachedCalls, Router};
 use crate::cluster::managers::Managers;
+use crate::cluster::role::{Role, RoleHandle};
 
 /// Authorizes, routes and serves users' calls. Clones share state.
 #[derive(Clone)]
@@ -17,12 +21,19 @@ pub(crate) struct UserApi {
     router: DetachedCalls<Router>,
     calls: TaskTracker,
     managers: Managers,
+    role: RoleHandle,
+    node_name: String,
 }
 
 impl UserApi {
-    pub(crate) fn new(router: Router, managers: Managers) -> Self {
+    pub(crate) fn new(
+        router: Router,
+        managers: Managers,
+        role: RoleHandle,
+        node_name: String,
+    ) -> Self {
         let calls = TaskTracker::new();
-        Self { router: DetachedCalls::new(router, calls.clone()), calls, managers }
+        Self { router: DetachedCalls::new(router, calls.clone()), calls, managers, role, node_name }
     }
 
     /// Returns the whole API, in process, with the permissions of `principal`.
@@ -31,9 +42,55 @@ impl UserApi {
         Transport::from_fn(move |request| api.clone().serve(principal.clone(), request))
     }
 
+    /// Returns the whole API for clients that send a bearer token.
+    pub(crate) fn bearer(&self) -> Transport {
+        let api = self.clone();
+        Transport::from_fn(move |request| {
+            let (api, (head, body)) = (api.clone(), request.into_parts());
+            async move {
+                let user = api.gate().await?.authenticate(&head.headers, &api.node_name).await?;
+                api.serve(Principal::User(user), Request::from_parts(head, body)).await
+            }
+        })
+    }
+
+    /// Returns whether `headers` carry a token that this manager knows to be valid.
+    pub(crate) async fn has_valid_token(&self, headers: &HeaderMap) -> bool {
+        self.gate().await.is_ok_and(|gate| gate.has_valid_token(headers))
+    }
+
+    async fn gate(&self) -> Result<Gate, Status> {
+        let (reason, message) = match self.role.current().await {
+            Role::Manager(manager) => return Ok(manager.gate.clone()),
+            Role::Locked => (ErrorReason::ManagerLocked, "this manager is locked"),
+            Role::Worker | Role::Unknown => (ErrorReason::NotManager, "this node is not a manager"),
+        };
+        Err(Status::unavailable(format!("{message}; use another manager")).with_reason(reason))
+    }
+
     /// Serves one call. A handler on this node can make further calls as the same principal with
     /// [`shoal_rpc::client::Client::of_caller`].
     pub(crate) async fn serve(
+        self,
+        principal: Principal,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
+        let user = principal.user().cloned();
+        let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
+        let gate = match self.role.running() {
+            Some(manager) => manager.gate.clone(),
+            // Only a local admin needs no manager to check the call.
+            None if user.is_admin() && user.token.is_none() => {
+                return self.route(principal, request).await;
+            }
+            None => self.gate().await?,
+        };
+        let next =
+            Transport::from_fn(move |request| self.clone().route(principal.clone(), request));
+        Ok(gate.serve(&user, request, next).await)
+    }
+
+    async fn route(
         mut self,
         principal: Principal,
         mut request: Request<Body>,

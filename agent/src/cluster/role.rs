@@ -10,7 +10,7 @@ use shoal_core::store::Store;
 use shoal_manager::ca::{Credentials, NodeCertificate};
 use shoal_manager::keys::{self, UnlockKey};
 use shoal_manager::raft::{BootstrapMode, DataKey, Raft};
-use shoal_manager::{LeaderProxy, Manager, ManagerConfig, NodeInfo};
+use shoal_manager::{Gate, LeaderProxy, Manager, ManagerConfig, NodeInfo};
 use shoal_proto::v1::Payload;
 use shoal_proto::{NodeId, PayloadId};
 use shoal_rpc::auth::PeerAuth;
@@ -54,6 +54,7 @@ pub(crate) struct RunningManager {
     raft_id: NonZeroU64,
     key: DataKey,
     pub(crate) control: LeaderProxy,
+    pub(crate) gate: Gate,
     pub(crate) routes: PeerAuth<Routes>,
     upkeep: JoinHandle<()>,
 }
@@ -261,6 +262,7 @@ impl RoleHandle {
             raft_id: part.raft_id,
             key: part.key,
             control: manager.control_service(),
+            gate: manager.gate(),
             routes: manager.node_routes(),
             upkeep: tokio::spawn(maintain_files(
                 dir.clone(),

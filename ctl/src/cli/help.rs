@@ -11,7 +11,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Cluster Commands",
-        &["cluster", "config", "node", "notify", "registry", "secret", "service", "status"],
+        &[
+            "cluster", "config", "node", "notify", "registry", "secret", "service", "status",
+            "token",
+        ],
     ),
     (
         "Management Commands",

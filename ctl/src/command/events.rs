@@ -55,7 +55,8 @@ const REORDER_WINDOW: Duration = Duration::from_millis(150);
 #[command(
     after_help = "Filters: type=TYPE (container, volume, image, node, service, task, network, stack, \
          secret, config, login,\n\
-         cluster), event=EVENT (create, update, remove; for tasks create, start, die, destroy, \
+         cluster, token, api), event=EVENT (create, update, remove; for api exec, call, denied;\n\
+         for tasks create, start, die, destroy, \
          health_status; for\n\
          containers, volumes and images as in Docker), container=, volume=, image=, service=, \
          task=, stack=, node=,\n\
@@ -257,10 +258,9 @@ fn print(entry: &HistoryEntry, format: &Format) -> anyhow::Result<()> {
             words.sort();
         }
         let words = words.join(", ");
-        return output::line(format!(
-            "{} {kind} {action} {id} ({words})",
-            time::rfc3339_fixed(&time)
-        ));
+        let subject = format!("{kind} {action} {id}");
+        let subject = subject.trim_end();
+        return output::line(format!("{} {subject} ({words})", time::rfc3339_fixed(&time)));
     }
     let attributes: BTreeMap<String, &String> =
         attributes.map(|(name, value)| (name.to_owned(), value)).collect();

@@ -4,6 +4,7 @@
 //! random bits are passed in, and changes are returned. The loops never call each other; they
 //! communicate through the store ([`control_loops`] runs them in sequence over a shared view).
 
+pub mod access;
 pub mod alert;
 pub mod allocator;
 pub mod clock_random;

@@ -10,3 +10,8 @@ pub(crate) fn is_name(name: &str) -> bool {
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(inner)
 }
+
+/// Returns whether `name` has the form `STACK_KEY`, the default for the objects of `stack`.
+pub(crate) fn has_stack_prefix(name: &str, stack: &str) -> bool {
+    name.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_'))
+}

@@ -2,8 +2,8 @@
 //! new version, and services that use the name are updated to it. Unreferenced old versions are
 //! deleted.
 //!
-//! Compose project files are stored the same way but named by content, so they have a single
-//! version that is deleted with its last user.
+//! Compose project files are stored the same way but named by content, so they have one version
+//! per stack, which is deleted with its last user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -37,7 +37,7 @@ pub use alert::{Alert, Notifier};
 pub use certificate::Certificate;
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;
-pub use events::{Origin, removed_image};
+pub use events::{DENIED_ACTION, Origin, api_event, removed_image};
 pub use kind::{Key, Object, SingletonId};
 pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,

@@ -1,5 +1,6 @@
 //! Maps lookup and deploy errors to gRPC statuses.
 
+use shoal_core::access::Denied;
 use shoal_core::deploy::DeployError;
 use shoal_core::lookup::LookupError;
 use shoal_proto::StatusExt;
@@ -14,6 +15,17 @@ pub(super) fn missing_field(field: &str) -> Status {
 
 pub(super) fn shutting_down() -> Status {
     Status::unavailable("this manager is shutting down; try again")
+}
+
+/// Converts a denial to a status whose details name the missing permission.
+pub(crate) fn denied_status(denied: Denied) -> Status {
+    let status = Status::permission_denied(denied.to_string());
+    let (kind, name) = match denied {
+        Denied::Admin { .. } | Denied::Name { .. } => ("role", "admin".to_owned()),
+        Denied::Stack { stack, .. } => ("stack", stack),
+        Denied::Grant { grant, .. } => ("grant", grant.to_string()),
+    };
+    status.with_object(ErrorReason::PermissionRequired, kind, &name)
 }
 
 /// Converts a failed lookup by name or ID to a gRPC status.
@@ -62,6 +74,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::Route { .. }
         | DeployError::IngressPort { .. }
         | DeployError::HiddenFiles { .. }
+        | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }
         | DeployError::DataOnOtherNode { .. }

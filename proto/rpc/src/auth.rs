@@ -62,7 +62,11 @@ pub fn authorize<B>(
     Ok(method)
 }
 
-fn check_role(user: &User, method: &Method) -> Result<(), Status> {
+/// Checks that the role of `user` is sufficient for `method`.
+///
+/// # Errors
+/// Returns `PermissionDenied` with the role that is needed.
+pub fn check_role(user: &User, method: &Method) -> Result<(), Status> {
     let (role, needed) = (user.access.role(), method.role);
     if role >= needed {
         return Ok(());

@@ -9,6 +9,7 @@ pub mod accept;
 pub mod auth;
 pub mod client;
 pub mod dial;
+pub mod framing;
 pub mod identity;
 pub mod limit;
 pub mod method;

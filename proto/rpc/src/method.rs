@@ -48,6 +48,18 @@ pub enum TargetField {
     Header,
 }
 
+/// Whose calls of a method are recorded as audit events. Denied calls and changes to cluster objects
+/// are always recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audit {
+    /// No user's calls.
+    Never,
+    /// The calls of users with a token.
+    Tokens,
+    /// Every user's calls on a manager.
+    Always,
+}
+
 /// An entry of the method table.
 #[derive(Debug, Clone, Copy)]
 pub struct Method {
@@ -57,8 +69,8 @@ pub struct Method {
     pub permission: Permission,
     /// The lowest role with which a user may call it.
     pub role: UserRole,
-    /// Whether a user's call is recorded as an event, even if it changes no cluster object.
-    pub is_audited: bool,
+    /// Whose calls are recorded as audit events.
+    pub audit: Audit,
     /// Where it is served.
     pub route: Route,
     /// Whether the call runs to completion after the user's client disconnects.

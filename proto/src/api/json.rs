@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::FILE_DESCRIPTOR_SET;
 
-static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+/// The descriptors of all API messages and services.
+pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the generated descriptors are valid")
 });
 

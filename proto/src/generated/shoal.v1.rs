@@ -9131,7 +9131,7 @@ pub struct BuildSpec {
     /// sets this field and `denied_images` for a deployer.
     #[prost(string, tag = "110")]
     pub cache_scope: ::prost::alloc::string::String,
-    /// Fully qualified repositories and digests of images that the build must not read.
+    /// Repositories whose images the build must not read, such as "shop-web".
     #[prost(string, repeated, tag = "111")]
     pub denied_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -67,6 +67,26 @@ pub fn without_digest(name: &str) -> &str {
     }
 }
 
+/// Returns the shortest form of an image's repository, such as `app` for `docker.io/library/app:1`.
+#[must_use]
+pub fn repository(name: &str) -> String {
+    let (registry, path) = split_registry(name.split('@').next().unwrap_or_default());
+    let path = path.split(':').next().unwrap_or_default();
+    if registry != DOCKER_HUB || split_registry(path) != (DOCKER_HUB, path) {
+        return format!("{registry}/{path}");
+    }
+    path.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(path).to_owned()
+}
+
+/// Strips the tag from a name that has a digest. Other names are returned unchanged.
+#[must_use]
+pub fn without_tag(name: &str) -> String {
+    match name.split_once('@') {
+        Some((_, digest)) => format!("{}@{digest}", repository(name)),
+        None => name.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

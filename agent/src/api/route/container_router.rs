@@ -7,8 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::body::BodyDataStream;
-use bytes::{Buf, Bytes, BytesMut};
+use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
 use prost::Message;
 use shoal_core::lookup::{self, LookupError};
@@ -18,10 +17,10 @@ use shoal_proto::v1::{ErrorReason, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::dial::{node_endpoint, root_cause};
+use shoal_rpc::framing::{prepend_message, split_first_message};
 use shoal_rpc::limit::decode::checked_response;
 use shoal_rpc::method::TargetField;
 use tokio::sync::watch;
-use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -31,14 +30,11 @@ use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};
 use crate::engine::standalone::{StandaloneContainers, StandaloneError};
 
-/// Size of the gRPC message prefix: a compression flag and a length (gRPC over HTTP/2,
-/// "Length-Prefixed-Message").
-const PREFIX_LEN: usize = 5;
 /// Request header that restricts the lookup to local containers. Used when copying a container's
 /// mounts, because paths reported by another node would be applied to this host.
 const LOCAL_ONLY_HEADER: &str = "shoal-only-here";
 /// Maximum size in bytes of a request's first message, which is buffered. The rest is streamed.
-const MAX_FIRST_MESSAGE_LEN: usize = 4 << 20;
+pub(super) const MAX_FIRST_MESSAGE_LEN: usize = 4 << 20;
 /// How long to wait for the replacement of a restarted task.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -125,9 +121,8 @@ impl ContainerRouter {
         field: TargetField,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
-        let (head, body) = request.into_parts();
-        let mut rest = axum::body::Body::new(body).into_data_stream();
-        let (message, more) = read_first_message(&mut rest).await?;
+        let (mut head, body) = request.into_parts();
+        let (message, rest) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;
         let names = target_names(field, &message);
         let invalid = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
         let mut names = names.map_err(invalid)?;
@@ -152,11 +147,10 @@ impl ContainerRouter {
         }
         let message = match &found {
             Some(_) => with_targets(field, &message, names).map_err(invalid)?,
-            None => message.to_vec(),
+            None => message,
         };
-        let begin = [Ok(prefixed(&message)), Ok(more)];
-        let body = axum::body::Body::from_stream(tokio_stream::iter(begin).chain(rest));
-        let request = Request::from_parts(head, Body::new(body));
+        head.headers.remove(CONTENT_LENGTH);
+        let request = Request::from_parts(head, prepend_message(&message, rest));
         let response = match found.as_ref().and_then(|found| Some((found, found.address.clone()?)))
         {
             Some((found, address)) => self.forward_to_task(found, &address, request).await?,
@@ -345,37 +339,6 @@ async fn wait_for_replacement(manager: &RunningManager, before: &Task) {
     let is_back = |store: &Store| store.service_tasks(before.service).any(|task| is_next(task));
     // On timeout, the task's status shows what it is waiting for.
     let _ = tokio::time::timeout(RESTART_TIMEOUT, manager.wait_until(is_back)).await;
-}
-
-pub(super) fn prefixed(message: &[u8]) -> Bytes {
-    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
-    [&[0][..], &length.to_be_bytes(), message].concat().into()
-}
-
-/// Reads the first gRPC message. Also returns any bytes read beyond it.
-pub(super) async fn read_first_message(
-    body: &mut BodyDataStream,
-) -> Result<(Bytes, Bytes), Status> {
-    let mut read = BytesMut::new();
-    loop {
-        if let Some(prefix) = read.first_chunk::<PREFIX_LEN>() {
-            let [compressed, length @ ..] = *prefix;
-            let length = u32::from_be_bytes(length) as usize;
-            if compressed != 0 || length > MAX_FIRST_MESSAGE_LEN {
-                return Err(Status::invalid_argument("the request's first message is too large"));
-            }
-            if read.len() >= PREFIX_LEN + length {
-                read.advance(PREFIX_LEN);
-                let message = read.split_to(length).freeze();
-                return Ok((message, read.freeze()));
-            }
-        }
-        match body.next().await {
-            Some(Ok(more)) => read.extend_from_slice(&more),
-            Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
-            None => return Err(Status::invalid_argument("the request has no message")),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -23,13 +22,14 @@ use hyper::body::Frame;
 use prost::Message;
 use shoal_proto::v1::NodeError;
 use shoal_rpc::client::{MAX_MESSAGE, Transport};
+use shoal_rpc::framing::{prefixed, split_first_message};
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use self::selection::{Selection, Target};
-use super::container_router::{ContainerRouter, prefixed, read_first_message};
+use super::container_router::{ContainerRouter, MAX_FIRST_MESSAGE_LEN};
 
 /// Maximum number of nodes that one call queries at a time.
 const MAX_QUERIES_PER_CALL: usize = 64;
@@ -73,17 +73,16 @@ impl FanOut {
     ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         head.headers.remove(CONTENT_LENGTH);
-        let mut body = axum::body::Body::new(body).into_data_stream();
-        let (message, _) = read_first_message(&mut body).await?;
+        let (message, _) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;
         let call = Call { nodes: self.nodes, permits: self.permits, head: Arc::new(head) };
         Ok(response(match method {
-            "ListContainers" => unary(&call.list_containers(decode(message)?).await?),
-            "ListImages" => unary(&call.list_images(decode(message)?).await?),
-            "ListVolumes" => unary(&call.list_volumes(decode(message)?).await?),
-            "GetUsage" => unary(&call.usage(decode(message)?).await?),
-            "GetUsageHistory" => unary(&call.usage_history(decode(message)?).await?),
-            "GetRouteTraffic" => unary(&call.route_traffic(decode(message)?).await?),
-            "ContainerStats" => call.container_stats(decode(message)?).await?,
+            "ListContainers" => unary(&call.list_containers(decode(&message)?).await?),
+            "ListImages" => unary(&call.list_images(decode(&message)?).await?),
+            "ListVolumes" => unary(&call.list_volumes(decode(&message)?).await?),
+            "GetUsage" => unary(&call.usage(decode(&message)?).await?),
+            "GetUsageHistory" => unary(&call.usage_history(decode(&message)?).await?),
+            "GetRouteTraffic" => unary(&call.route_traffic(decode(&message)?).await?),
+            "ContainerStats" => call.container_stats(decode(&message)?).await?,
             _ => return Err(Status::unimplemented(format!("{method} has no merge function"))),
         }))
     }
@@ -180,7 +179,7 @@ async fn first<R>(mut responses: Streaming<R>) -> Result<R, Status> {
     responses.message().await?.ok_or_else(|| Status::internal("the node sent no response"))
 }
 
-fn decode<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
+fn decode<Q: Message + Default>(message: &[u8]) -> Result<Q, Status> {
     Q::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 

@@ -148,6 +148,16 @@ pub enum DeployError {
         /// The requested mount source.
         mount: String,
     },
+    /// The default names of two stacks' volumes are equal.
+    #[error(
+        "volume {name} belongs to stack {stack}; rename it, or share it with \"external: true\""
+    )]
+    VolumeCollision {
+        /// The volume name.
+        name: String,
+        /// The other stack.
+        stack: String,
+    },
     /// The stack is still being removed.
     #[error("stack {name} is being removed; deploy it again when it is gone")]
     Removing {

@@ -18,7 +18,7 @@ pub(super) fn with_stack(mut stack: StackSpec) -> StackSpec {
     let networks = stack.networks.iter_mut().filter(|network| !network.external);
     networks.filter_map(|network| network.spec.as_mut()).for_each(|spec| spec.labels.extend(own()));
     let payloads = stack.payloads.iter_mut().filter(|payload| !payload.external);
-    // Identical project files are shared between stacks, so they are not labeled.
+    // Docker tools do not know project files, so they are not labeled.
     let payloads = payloads.filter_map(|payload| payload.spec.as_mut());
     payloads
         .filter(|spec| spec.kind() != PayloadKind::Files)

@@ -33,9 +33,9 @@ impl DeployError {
             Some(format!("volumes/{}", found.key))
         };
         match self {
-            Self::ExternalVolume { name } | Self::ReplicasUndecided { volume: name, .. } => {
-                volume(name)
-            }
+            Self::ExternalVolume { name }
+            | Self::VolumeCollision { name, .. }
+            | Self::ReplicasUndecided { volume: name, .. } => volume(name),
             Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
             Self::Route { service: name, index, .. } => {

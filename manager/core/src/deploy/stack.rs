@@ -212,13 +212,18 @@ impl StackPass<'_, '_, '_> {
                 ids.extend(known.map(|known| ((kind, declared.key.clone()), known)));
                 continue;
             }
-            let newest = self.store.newest_payload(kind, &name);
+            // Project files are named by content. Each stack has its own version, so that knowing
+            // the name does not give access to another stack's files.
+            let newest = self
+                .store
+                .payload_versions(kind, &name)
+                .rfind(|one| kind != PayloadKind::Files || one.stack == Some(self.stack))
+                .cloned();
             let id = match newest {
                 Some(newest) if declared.external => newest.id,
                 None if declared.external => {
                     return Err(DeployError::ExternalPayload { kind, name });
                 }
-                // Project files are content-addressed and shared between stacks.
                 Some(newest) if kind == PayloadKind::Files => newest.id,
                 Some(newest) if newest.stack != Some(self.stack) => {
                     let (kind, stack) = (kind_name(kind), self.spec.name.clone());
@@ -246,7 +251,7 @@ impl StackPass<'_, '_, '_> {
         let newest = store.newest_payload(kind, &spec.name).map_or(0, |newest| newest.number);
         let same = store
             .payload_versions(kind, &spec.name)
-            .rfind(|one| *one.data == *data && *one.spec == spec)
+            .rfind(|one| one.stack == Some(self.stack) && *one.data == *data && *one.spec == spec)
             .cloned();
         if let Some(same) = same {
             if same.number != newest {
@@ -263,7 +268,7 @@ impl StackPass<'_, '_, '_> {
             }) => {}
             checked => checked?,
         }
-        let stack = Some(self.stack).filter(|_| kind != PayloadKind::Files);
+        let stack = Some(self.stack);
         Ok(secrets_configs::add_version(store, spec, data, stack, self.context, self.changes))
     }
 

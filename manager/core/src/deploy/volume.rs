@@ -4,7 +4,9 @@ use shoal_proto::spec::volume::{self, Kind, Source};
 use shoal_proto::v1::{StackSpec, StackVolume};
 
 use super::DeployError;
+use crate::name::has_stack_prefix;
 use crate::store::{Stack, Store};
+use crate::volume::mounts;
 
 /// Returns the first external volume that exists on no node.
 #[must_use]
@@ -22,6 +24,21 @@ fn source(volume: &StackVolume) -> Option<Source> {
     volume::source(&volume.options.as_ref()?.options).ok()
 }
 
+/// Returns another stack that has a volume with the same default name: volume `b_c` of stack `a`
+/// and volume `c` of stack `a_b` are both named `a_b_c`.
+fn rival_stack(store: &Store, stack: &str, name: &str) -> Option<String> {
+    let mut prefixes = name.match_indices('_').map(|(end, _)| &name[..end]);
+    let uses_it = |other: &str| {
+        let services =
+            store.stack_by_name(other).into_iter().flat_map(|other| store.stack_services(other.id));
+        let mut mounts = services.flat_map(|service| mounts::of_service(service));
+        mounts.any(|mount| mount.source == name)
+            || store.copies(name).any(|(_, copy)| copy.stack == other)
+    };
+    let rival = prefixes.find(|other| *other != stack && uses_it(other))?;
+    has_stack_prefix(name, stack).then(|| rival.to_owned())
+}
+
 /// Checks that external volumes exist, and that new mount options would not hide the data in a
 /// plain local volume.
 pub(super) fn check(
@@ -33,6 +50,14 @@ pub(super) fn check(
         return Err(DeployError::ExternalVolume { name: missing.name.clone() });
     }
     for volume in &spec.volumes {
+        let is_new =
+            !old.iter().flat_map(|old| &old.spec.volumes).any(|one| one.name == volume.name);
+        if is_new
+            && !volume.external
+            && let Some(stack) = rival_stack(store, &spec.name, &volume.name)
+        {
+            return Err(DeployError::VolumeCollision { name: volume.name.clone(), stack });
+        }
         let mut before = old.iter().flat_map(|old| &old.spec.volumes);
         let before = before.find(|one| one.name == volume.name).and_then(source);
         let (Some(before), Some(now)) = (before, source(volume)) else { continue };

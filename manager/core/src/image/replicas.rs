@@ -31,7 +31,7 @@ pub fn images(store: &Store) -> BTreeSet<ReplicatedImage> {
             let task = service.spec.task.as_ref()?;
             let (image, origin) = (&task.container.as_ref()?.image, task.image_origin());
             (origin != ImageOrigin::Registry && image.contains('@')).then(|| ReplicatedImage {
-                reference: image.clone(),
+                reference: service.image_to_prefetch(),
                 origin,
                 platforms: task.image_platforms(&nodes),
             })

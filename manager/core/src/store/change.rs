@@ -239,6 +239,14 @@ impl Changes {
         })
     }
 
+    /// Returns the objects to be written, for further modification.
+    pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut Object> {
+        self.list.iter_mut().filter_map(|change| match change {
+            Change::Put { object, .. } => Some(object),
+            _ => None,
+        })
+    }
+
     /// Deletes an object, provided that its version is unchanged.
     pub fn delete(&mut self, object: &Object) {
         self.list.push(Change::Delete { expected: object.meta().version, key: object.key() });

@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 use super::change::Event;
 use super::kind::Object;
 use super::object::{Network, Node, Payload, Service, Stack, Task};
-use super::{ServiceMode, Store};
+use super::{ServiceMode, Store, Token};
 use crate::dispatch::status_validation::truncate;
 use crate::secrets_configs;
 
@@ -33,6 +33,13 @@ const MIN_USER_ENTRIES: usize = 1000;
 
 /// Event kind of the image events that nodes report.
 const IMAGE: &str = "image";
+
+/// Event kind of the audit events, which record API calls.
+const API: &str = "api";
+/// Action of the audit event for a denied call.
+pub const DENIED_ACTION: &str = "denied";
+/// Maximum number of audit events of allowed calls, and of denied calls.
+const MAX_API_ENTRIES: usize = 10_000;
 
 /// Maximum length of an attribute value in bytes. Kept small because there can be tens of thousands
 /// of entries.
@@ -54,6 +61,9 @@ pub(super) struct History {
     others: Vector<Arc<HistoryEntry>>,
     /// Image events from nodes. Stored separately so that a noisy node cannot evict other events.
     images: Vector<Arc<HistoryEntry>>,
+    /// Audit events. Stored separately so that a flood of calls or denials evicts no other events.
+    calls: Vector<Arc<HistoryEntry>>,
+    denials: Vector<Arc<HistoryEntry>>,
     last: u64,
 }
 
@@ -63,6 +73,8 @@ impl History {
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.last = entry.number;
         let queue = match &entry.author {
+            _ if entry.kind == API && entry.action == DENIED_ACTION => &mut self.denials,
+            _ if entry.kind == API => &mut self.calls,
             Some(_) => &mut self.user,
             None if entry.kind == IMAGE => &mut self.images,
             None => &mut self.others,
@@ -77,9 +89,13 @@ impl History {
 
     fn expire(&mut self, now: &Timestamp) {
         let now = system_time(now);
-        for (queue, min_len) in
-            [(&mut self.user, MIN_USER_ENTRIES), (&mut self.others, 0), (&mut self.images, 0)]
-        {
+        for (queue, min_len, max_len) in [
+            (&mut self.user, MIN_USER_ENTRIES, MAX_ENTRIES),
+            (&mut self.others, 0, MAX_ENTRIES),
+            (&mut self.images, 0, MAX_ENTRIES),
+            (&mut self.calls, MIN_USER_ENTRIES, MAX_API_ENTRIES),
+            (&mut self.denials, MIN_USER_ENTRIES, MAX_API_ENTRIES),
+        ] {
             let is_old = |entry: &Arc<HistoryEntry>| {
                 let time = entry.time.as_ref().map(system_time);
                 // The newest entry stays, because the numbering continues from it after a restore.
@@ -87,7 +103,7 @@ impl History {
                     && time
                         .is_none_or(|time| now.duration_since(time).unwrap_or_default() > RETENTION)
             };
-            while queue.len() > MAX_ENTRIES
+            while queue.len() > max_len
                 || (queue.len() > min_len && queue.front().is_some_and(is_old))
             {
                 queue.pop_front();
@@ -98,7 +114,7 @@ impl History {
     /// Returns all entries after `number`, in order.
     fn after(&self, number: u64) -> Vec<Arc<HistoryEntry>> {
         let mut entries = Vec::new();
-        for queue in [&self.user, &self.others, &self.images] {
+        for queue in [&self.user, &self.others, &self.images, &self.calls, &self.denials] {
             let is_after = |entry: &Arc<HistoryEntry>| match entry.number > number {
                 true => Ordering::Greater,
                 false => Ordering::Less,
@@ -149,6 +165,16 @@ pub fn removed_image(
     };
     let untagged = image.untagged.iter().map(move |name| builder("untag", name));
     untagged.chain(image.deleted.then(|| builder("delete", "")))
+}
+
+/// Builds an audit event of bounded size. The caller sets its time and author.
+pub fn api_event<'a>(
+    action: &str,
+    name: &str,
+    attributes: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> HistoryEntry {
+    let builder = EntryBuilder::new(API, action, "", truncate(name, MAX_VALUE_LEN));
+    attributes.into_iter().fold(builder, |builder, (name, value)| builder.with(name, value)).0
 }
 
 /// Builder for a history entry.
@@ -202,6 +228,8 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (None, Object::Notifier(new)) => {
                 Some(EntryBuilder::new("notifier", "create", new.id, &new.name))
             }
+            (None, Object::Token(new)) => Some(token("create", new)),
+            (Some(_), Object::Token(new)) => Some(token("update", new)),
             (None, Object::Network(new)) => Some(network("create", new)),
             (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
@@ -216,6 +244,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             Object::Notifier(old) => {
                 Some(EntryBuilder::new("notifier", "remove", old.id, &old.name))
             }
+            Object::Token(old) => Some(token("remove", old)),
             Object::Network(old) => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
             Object::Payload(old) if secrets_configs::emits_events(old.kind()) => store
@@ -286,7 +315,7 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
 
 fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
     let builder = |action| EntryBuilder::new("service", action, new.id, &new.spec.name);
-    let Some(old) = old else { return Some(builder("create").with("image", image(new))) };
+    let Some(old) = old else { return Some(builder("create").with("image", new.image())) };
     if new.removing {
         return (!old.removing).then(|| builder("remove"));
     }
@@ -298,16 +327,11 @@ fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
     let message = if old.update == new.update { "" } else { &new.update.message };
     (!is_same).then(|| {
         builder("update")
-            .change("image", image(old), image(new))
+            .change("image", old.image(), new.image())
             .change("replicas", replicas(old), replicas(new))
             .change("updatestate", state(old), state(new))
             .with("message", message)
     })
-}
-
-fn image(service: &Service) -> &str {
-    let container = service.spec.task.as_ref().and_then(|task| task.container.as_ref());
-    container.map_or("", |container| &container.image)
 }
 
 fn replicas(service: &Service) -> String {
@@ -376,6 +400,13 @@ fn certificate(old: &super::Certificate, new: &super::Certificate) -> Option<Ent
 
 fn network(action: &str, network: &Network) -> EntryBuilder {
     EntryBuilder::new("network", action, network.id, &network.spec.name)
+}
+
+fn token(action: &str, token: &Token) -> EntryBuilder {
+    EntryBuilder::new("token", action, token.id, &token.name)
+        .with("role", token.access.role())
+        .with("stacks", token.access.stacks.join(" "))
+        .with("grants", token.access.grants.join(" "))
 }
 
 fn payload_entry(action: &str, payload: &Payload) -> EntryBuilder {

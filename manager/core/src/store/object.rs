@@ -157,6 +157,21 @@ pub enum ServiceMode {
 }
 
 impl Service {
+    /// Returns the image in the current spec.
+    #[must_use]
+    pub fn image(&self) -> &str {
+        let container = self.spec.task.as_ref().and_then(|task| task.container.as_ref());
+        container.map_or("", |container| &container.image)
+    }
+
+    /// Returns the name under which nodes fetch the image in advance. They adopt its tag, if any.
+    pub(crate) fn image_to_prefetch(&self) -> String {
+        match self.untrusted_tag {
+            true => shoal_proto::spec::image_name::without_tag(self.image()),
+            false => self.image().to_owned(),
+        }
+    }
+
     /// Returns the service's mode. Defaults to one replica.
     #[must_use]
     pub fn mode(&self) -> ServiceMode {

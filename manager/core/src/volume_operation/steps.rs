@@ -16,14 +16,15 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
     });
     let steps = by_operation(volumes).into_iter().map(|(operation, volumes)| {
         let source = ready_node(store, &operation.source_node_id);
-        let specs = group::services(store, &volumes).flat_map(|service| &service.spec.task);
-        let pulled = specs.filter(|spec| spec.pull() != PullPolicy::Never);
+        let pulled = group::services(store, &volumes).filter(|service| {
+            service.spec.task.iter().any(|spec| spec.pull() != PullPolicy::Never)
+        });
         VolumeStep {
             operation: Some(operation.clone()),
             backup_secrets: super::backup::step_secrets(store, operation, &node.to_string()),
             volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
-            images: pulled.flat_map(|spec| &spec.container).map(|one| one.image.clone()).collect(),
+            images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });
     VolumeSteps { steps: steps.collect() }

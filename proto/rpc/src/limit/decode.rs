@@ -13,10 +13,9 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::framing::{PREFIX_LEN, first_message};
 use crate::method::Method;
 
-/// Size of the compression flag and length prefix (gRPC over HTTP2, "Length-Prefixed-Message").
-const PREFIX: usize = 5;
 /// Maximum size of one message in bytes, matching tonic's default.
 pub const MAX_MESSAGE_BYTES: u32 = 4 << 20;
 /// Maximum total size of unprocessed messages in bytes.
@@ -44,7 +43,7 @@ pub fn checked(body: Body, parts: DecodeLimits, budget: Arc<Semaphore>, pace: Pa
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
         let mut taken = None;
         loop {
-            if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX>() {
+            if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() {
                 let length = u32::from_be_bytes(*length);
                 if length > parts.max_bytes {
                     Err(Status::out_of_range(format!("message exceeds the limit of {} bytes", parts.max_bytes)))?;
@@ -59,12 +58,12 @@ pub fn checked(body: Body, parts: DecodeLimits, budget: Arc<Semaphore>, pace: Pa
                     }
                     // Batch the other buffered messages into this frame, because receivers close
                     // connections that send many small frames.
-                    let (mut whole, mut wait) = (PREFIX + first.len(), Duration::ZERO);
+                    let (mut whole, mut wait) = (PREFIX_LEN + first.len(), Duration::ZERO);
                     while let Some(next) = first_message(&buffer[whole..])
                         && next.len() <= parts.max_bytes as usize
                         && count(next, parts) <= parts.max_fields
                     {
-                        (whole, wait) = (whole + PREFIX + next.len(), wait.max(pace(next.len() as u32)));
+                        (whole, wait) = (whole + PREFIX_LEN + next.len(), wait.max(pace(next.len() as u32)));
                     }
                     pause(wait).await;
                     let message = buffer.split_to(whole).freeze();
@@ -87,12 +86,6 @@ pub fn checked(body: Body, parts: DecodeLimits, budget: Arc<Semaphore>, pace: Pa
         }
     };
     Body::new(StreamBody::new(messages.map(|frame: Result<_, Status>| frame)))
-}
-
-/// Returns the first message in `bytes` if it is complete.
-fn first_message(bytes: &[u8]) -> Option<&[u8]> {
-    let ([_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX>()?;
-    rest.get(..u32::from_be_bytes(*length) as usize)
 }
 
 async fn pause(time: Duration) {

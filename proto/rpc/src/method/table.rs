@@ -2,10 +2,10 @@
 
 use shoal_proto::v1::UserRole;
 
-use super::Method;
 use super::Permission::{self, Join, LocalOperator, Operator};
 use super::Route::{self, Container, FanOut, Leader, Local, Manager, Node};
 use super::TargetField::{Header, Single};
+use super::{Audit, Method};
 
 /// The methods of each service.
 pub(super) const SERVICES: &[(&str, &[Method])] = &[
@@ -47,25 +47,25 @@ const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 
 const BUILDS: &[Method] = &[
-    rpc("Build", Operator, Node).raw_bytes(),
-    rpc("ListBuildCache", Operator, Node),
+    rpc("Build", Operator, Node).deployer().raw_bytes(),
+    rpc("ListBuildCache", Operator, Node).viewer(),
     rpc("PruneBuildCache", Operator, Node),
 ];
 
 const CONFIGS: &[Method] = &[
-    rpc("CreateConfig", Operator, Leader),
-    rpc("UpdateConfig", Operator, Leader),
-    rpc("ListConfigs", Operator, Manager),
-    rpc("GetConfig", Operator, Manager),
-    rpc("RemoveConfig", Operator, Leader),
+    rpc("CreateConfig", Operator, Leader).deployer(),
+    rpc("UpdateConfig", Operator, Leader).deployer(),
+    rpc("ListConfigs", Operator, Manager).viewer(),
+    rpc("GetConfig", Operator, Manager).viewer(),
+    rpc("RemoveConfig", Operator, Leader).deployer(),
 ];
 
 const CONTAINERS: &[Method] = &[
     rpc("CreateContainer", Operator, Node),
     rpc("StartContainer", Operator, Container(Single)),
-    rpc("StopContainer", Operator, Container(Single)),
-    rpc("RestartContainer", Operator, Container(Single)),
-    rpc("KillContainer", Operator, Container(Single)),
+    rpc("StopContainer", Operator, Container(Single)).deployer(),
+    rpc("RestartContainer", Operator, Container(Single)).deployer(),
+    rpc("KillContainer", Operator, Container(Single)).deployer(),
     rpc("PauseContainer", Operator, Container(Single)),
     rpc("UnpauseContainer", Operator, Container(Single)),
     rpc("RenameContainer", Operator, Container(Single)),
@@ -73,79 +73,85 @@ const CONTAINERS: &[Method] = &[
     rpc("UpdateContainer", Operator, Container(Single)),
     rpc("ConnectNetwork", Operator, Container(Single)),
     rpc("DisconnectNetwork", Operator, Container(Single)),
-    rpc("WaitContainer", Operator, Container(Single)).cancel_on_disconnect(),
-    rpc("ListContainers", Operator, FanOut),
+    rpc("WaitContainer", Operator, Container(Single)).viewer().cancel_on_disconnect(),
+    rpc("ListContainers", Operator, FanOut).viewer(),
     rpc("PruneContainers", Operator, Node),
-    rpc("DiskUsage", Operator, Node),
-    rpc("InspectContainer", Operator, Container(Single)),
-    rpc("ContainerLogs", Operator, Container(Single)).raw_bytes(),
-    rpc("AttachContainer", Operator, Container(Header)).raw_bytes(),
-    rpc("ExecContainer", Operator, Container(Header)).raw_bytes(),
-    rpc("ForwardPort", Operator, Container(Header)).raw_bytes(),
-    rpc("TopContainer", Operator, Container(Single)),
-    rpc("ContainerStats", Operator, FanOut),
-    rpc("GetNodeNetwork", Operator, Node),
-    rpc("WatchNode", Operator, Node),
+    rpc("DiskUsage", Operator, Node).viewer(),
+    rpc("InspectContainer", Operator, Container(Single)).viewer(),
+    rpc("ContainerLogs", Operator, Container(Single)).viewer().raw_bytes(),
+    rpc("AttachContainer", Operator, Container(Header)).deployer().raw_bytes(),
+    rpc("ExecContainer", Operator, Container(Header)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("ForwardPort", Operator, Container(Header)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("TopContainer", Operator, Container(Single)).deployer().audit(Audit::Never),
+    rpc("ContainerStats", Operator, FanOut).viewer(),
+    rpc("GetNodeNetwork", Operator, Node).viewer(),
+    rpc("WatchNode", Operator, Node).viewer(),
     // The response has one path per changed file.
-    rpc("DiffContainer", Operator, Container(Single)).max_fields(4_000_000, 2),
+    rpc("DiffContainer", Operator, Container(Single))
+        .deployer()
+        .audit(Audit::Never)
+        .max_fields(4_000_000, 2),
     rpc("CommitContainer", Operator, Container(Single)),
-    rpc("ExportContainer", Operator, Container(Single)).raw_bytes(),
-    rpc("CopyFromContainer", Operator, Container(Single)).raw_bytes(),
-    rpc("CopyToContainer", Operator, Container(Header)),
+    rpc("ExportContainer", Operator, Container(Single)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("CopyFromContainer", Operator, Container(Single))
+        .deployer()
+        .audit(Audit::Always)
+        .raw_bytes(),
+    rpc("CopyToContainer", Operator, Container(Header)).deployer().audit(Audit::Always),
 ];
 
 const CONTROL: &[Method] = &[
-    rpc("GetInfo", Operator, Manager),
-    rpc("ListNodes", Operator, Manager),
-    rpc("GetNode", Operator, Manager),
+    rpc("GetInfo", Operator, Manager).viewer(),
+    rpc("ListNodes", Operator, Manager).viewer(),
+    rpc("GetNode", Operator, Manager).viewer(),
     rpc("UpdateNode", Operator, Leader),
     rpc("RemoveNode", Operator, Leader),
-    rpc("GetNodeImpact", Operator, Manager),
+    rpc("GetNodeImpact", Operator, Manager).viewer(),
     rpc("ReclaimNode", Operator, Leader),
-    rpc("ListClusterVolumes", Operator, Manager),
-    rpc("BackUpVolume", Operator, Leader),
-    rpc("ListVolumeSnapshots", Operator, Manager).cancel_on_disconnect(),
-    rpc("RestoreVolume", Operator, Leader),
+    rpc("ListClusterVolumes", Operator, Manager).viewer(),
+    rpc("BackUpVolume", Operator, Leader).deployer(),
+    rpc("ListVolumeSnapshots", Operator, Manager).deployer().cancel_on_disconnect(),
+    rpc("RestoreVolume", Operator, Leader).deployer(),
     rpc("AdoptVolume", Operator, Leader),
-    rpc("ResetVolume", Operator, Leader),
-    rpc("RemoveClusterVolume", Operator, Leader),
+    rpc("ResetVolume", Operator, Leader).deployer(),
+    rpc("RemoveClusterVolume", Operator, Leader).deployer(),
     // Writes to the store when it rotates the token.
-    rpc("GetJoinToken", Operator, Leader),
-    rpc("DeployStack", Operator, Leader),
-    rpc("ListStacks", Operator, Manager),
-    rpc("RemoveStack", Operator, Leader),
-    rpc("ListServices", Operator, Manager),
-    rpc("GetService", Operator, Manager),
+    rpc("GetJoinToken", Operator, Leader).audit(Audit::Always),
+    rpc("DeployStack", Operator, Leader).deployer(),
+    rpc("ListStacks", Operator, Manager).viewer(),
+    rpc("RemoveStack", Operator, Leader).deployer(),
+    rpc("ListServices", Operator, Manager).viewer(),
+    rpc("GetService", Operator, Manager).viewer(),
     rpc("CreateService", Operator, Leader),
-    rpc("UpdateService", Operator, Leader),
-    rpc("RollbackService", Operator, Leader),
-    rpc("ScaleService", Operator, Leader),
-    rpc("RemoveService", Operator, Leader),
+    rpc("UpdateService", Operator, Leader).deployer(),
+    rpc("RollbackService", Operator, Leader).deployer(),
+    rpc("ScaleService", Operator, Leader).deployer(),
+    rpc("RemoveService", Operator, Leader).deployer(),
     rpc("CreatePayload", Operator, Leader),
     rpc("UpdatePayload", Operator, Leader),
     rpc("ListPayloads", Operator, Manager),
     rpc("RemovePayload", Operator, Leader),
     rpc("PruneRegistry", Operator, Leader),
-    rpc("ListTasks", Operator, Manager),
-    rpc("ListNetworks", Operator, Manager),
-    rpc("GetNetwork", Operator, Manager),
+    rpc("ListTasks", Operator, Manager).viewer(),
+    rpc("ListNetworks", Operator, Manager).viewer(),
+    rpc("GetNetwork", Operator, Manager).viewer(),
     rpc("CreateNetwork", Operator, Leader),
     rpc("RemoveNetwork", Operator, Leader),
     rpc("PruneNetworks", Operator, Leader),
-    rpc("Watch", Operator, Manager),
-    rpc("WatchRollout", Operator, Manager),
-    rpc("WatchHistory", Operator, Manager),
-    rpc("Logs", Operator, Leader),
-    rpc("GetCluster", Operator, Manager),
+    rpc("Watch", Operator, Manager).viewer(),
+    rpc("WatchRollout", Operator, Manager).viewer(),
+    rpc("WatchHistory", Operator, Manager).viewer(),
+    rpc("Logs", Operator, Leader).viewer(),
+    rpc("GetCluster", Operator, Manager).viewer(),
     rpc("UpdateCluster", Operator, Leader),
     // Writes to the store when it rotates the key.
-    rpc("GetUnlockKey", Operator, Leader),
+    rpc("GetUnlockKey", Operator, Leader).audit(Audit::Always),
     rpc("RotateCa", Operator, Leader),
-    rpc("Backup", Operator, Manager),
+    rpc("Backup", Operator, Manager).audit(Audit::Always),
     rpc("MoveVolume", Operator, Leader),
-    rpc("StartVolumeImport", Operator, Leader),
-    rpc("GetVolumeOperation", Operator, Manager),
-    rpc("CancelVolumeOperation", Operator, Leader),
+    rpc("StartVolumeImport", Operator, Leader).deployer(),
+    rpc("GetVolumeOperation", Operator, Manager).viewer(),
+    rpc("CancelVolumeOperation", Operator, Leader).deployer(),
 ];
 
 const DISPATCHER: &[Method] = &[
@@ -162,17 +168,17 @@ const DISPATCHER: &[Method] = &[
 ];
 
 const IMAGES: &[Method] = &[
-    rpc("CheckLogin", Operator, Node),
-    rpc("ResolveImage", Operator, Node),
-    rpc("PullImage", Operator, Node),
-    rpc("ReplicateImage", Operator, Node).cancel_on_disconnect(),
-    rpc("CreateImageIndex", Operator, Node).cancel_on_disconnect(),
-    rpc("PushImage", Operator, Node),
-    rpc("ImportImage", Operator, Node),
-    rpc("ListImages", Operator, FanOut),
-    rpc("RemoveImage", Operator, Node),
-    rpc("TagImage", Operator, Node),
-    rpc("InspectImage", Operator, Node),
+    rpc("CheckLogin", Operator, Node).deployer().audit(Audit::Never),
+    rpc("ResolveImage", Operator, Node).deployer().audit(Audit::Never),
+    rpc("PullImage", Operator, Node).deployer(),
+    rpc("ReplicateImage", Operator, Node).deployer().audit(Audit::Never).cancel_on_disconnect(),
+    rpc("CreateImageIndex", Operator, Node).deployer().cancel_on_disconnect(),
+    rpc("PushImage", Operator, Node).deployer(),
+    rpc("ImportImage", Operator, Node).deployer(),
+    rpc("ListImages", Operator, FanOut).viewer(),
+    rpc("RemoveImage", Operator, Node).deployer(),
+    rpc("TagImage", Operator, Node).deployer(),
+    rpc("InspectImage", Operator, Node).viewer(),
     rpc("PruneImages", Operator, Node),
     rpc("SaveImages", Operator, Node),
     rpc("LoadImages", Operator, Node),
@@ -223,41 +229,42 @@ const TOKENS: &[Method] = &[
 ];
 
 const SECRETS: &[Method] = &[
-    rpc("CreateSecret", Operator, Leader),
-    rpc("UpdateSecret", Operator, Leader),
-    rpc("ListSecrets", Operator, Manager),
-    rpc("GetSecret", Operator, Manager),
-    rpc("RemoveSecret", Operator, Leader),
+    rpc("CreateSecret", Operator, Leader).deployer(),
+    rpc("UpdateSecret", Operator, Leader).deployer(),
+    rpc("ListSecrets", Operator, Manager).viewer(),
+    rpc("GetSecret", Operator, Manager).viewer(),
+    rpc("RemoveSecret", Operator, Leader).deployer(),
 ];
 
 const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).raw_bytes()];
 
 const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
-    rpc("ListVolumes", Operator, FanOut),
-    rpc("ListMountChanges", Operator, Node),
+    rpc("ListVolumes", Operator, FanOut).viewer(),
+    rpc("ListMountChanges", Operator, Node).viewer(),
     rpc("ReadSnapshots", Operator, Node).cancel_on_disconnect(),
-    rpc("InspectVolume", Operator, Node),
-    rpc("RemoveVolume", Operator, Node),
+    rpc("InspectVolume", Operator, Node).viewer(),
+    rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),
-    rpc("ExportVolume", Operator, Node).raw_bytes(),
-    rpc("ImportVolume", Operator, Node).raw_bytes(),
-    rpc("GetVolumeProgress", Operator, Node),
+    rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("ImportVolume", Operator, Node).deployer().raw_bytes(),
+    rpc("GetVolumeProgress", Operator, Node).viewer(),
 ];
 
-const HEALTH: &[Method] = &[rpc("Check", LocalOperator, Local), rpc("Watch", LocalOperator, Local)];
+const HEALTH: &[Method] =
+    &[rpc("Check", LocalOperator, Local).viewer(), rpc("Watch", LocalOperator, Local).viewer()];
 
-const SERVER_REFLECTION: &[Method] = &[rpc("ServerReflectionInfo", LocalOperator, Local)];
+const SERVER_REFLECTION: &[Method] = &[rpc("ServerReflectionInfo", LocalOperator, Local).viewer()];
 
 /// Creates an entry. Users' calls outlive their client by default, so that Ctrl-C cannot leave an
-/// operation half done.
+/// operation half done. A token's calls to a node are audited, because they change no cluster object.
 const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method {
     let outlives_client = matches!(permission, Operator | LocalOperator);
     Method {
         name,
         permission,
         role: UserRole::Admin,
-        is_audited: false,
+        audit: if matches!(route, Node | Container(_)) { Audit::Tokens } else { Audit::Never },
         route,
         outlives_client,
         field_limit: None,
@@ -268,7 +275,7 @@ impl Method {
     /// Opens a method that changes nothing to all roles. Its sensitive fields must be marked
     /// `debug_redact`.
     const fn viewer(self) -> Self {
-        Self { role: UserRole::Viewer, ..self }
+        Self { role: UserRole::Viewer, audit: Audit::Never, ..self }
     }
 
     /// Opens a method to deployers. It also needs a rule in `shoal_core::access::request`.
@@ -276,8 +283,8 @@ impl Method {
         Self { role: UserRole::Deployer, ..self }
     }
 
-    const fn audited(self) -> Self {
-        Self { is_audited: true, ..self }
+    const fn audit(self, audit: Audit) -> Self {
+        Self { audit, ..self }
     }
 
     /// Marks a long call that changes nothing, and is useless without its client.

@@ -132,7 +132,8 @@ impl StageBuilder<'_> {
             "epoch": self.solver.spec.source_date_epoch,
             "hostname": builtin_args::hostname(&self.solver.spec),
         });
-        let operation = Digest::of(operation.to_string().as_bytes());
+        let operation =
+            Digest::of(format!("{}{operation}", self.solver.spec.cache_scope).as_bytes());
         let files: Vec<StageRootfs> = inputs.files().cloned().collect();
         // Wait for pending layer digests only if this command has run before, so that a cache hit
         // is possible.

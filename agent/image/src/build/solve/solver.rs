@@ -260,6 +260,10 @@ impl Solver {
                 history: Vec::new(),
             });
         }
+        let repository = shoal_proto::spec::image_name::repository(name);
+        if self.spec.denied_images.contains(&repository) {
+            return Err(ImageError::OtherStack(repository));
+        }
         let (store, _permit) = (&self.store, self.fetches.acquire().await);
         let known = if self.spec.pull { None } else { store.catalog.current().find_exact(name) };
         let variant = || store.catalog.current().variant(&name.parse().ok()?, platform);

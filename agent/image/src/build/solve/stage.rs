@@ -303,6 +303,11 @@ impl<'a> StageBuilder<'a> {
             let path = text.expand(scope)?;
             let failed = |error: std::io::Error| text.location().error(format!("{path}: {error}"));
             if let Some(mut repository) = Repository::parse(&path) {
+                // SSH would authenticate with the keys of the node's root user.
+                if !self.solver.spec.cache_scope.is_empty() && !path.starts_with("http") {
+                    let reason = "a deployer's build can clone only over HTTP or HTTPS";
+                    return Err(failed(std::io::Error::other(reason)).into());
+                }
                 step.start().await;
                 if let Some(commit) = &checksum {
                     repository.commit.clone_from(commit);
@@ -448,7 +453,7 @@ impl<'a> StageBuilder<'a> {
                 "manner": format!("{:?} {:?} {}", request.options, request.exclude, request.parents),
                 "epoch": self.solver.spec.source_date_epoch,
             });
-            keys.push(Digest::of(key.to_string().as_bytes()));
+            keys.push(Digest::of(format!("{}{key}", self.solver.spec.cache_scope).as_bytes()));
         }
         if let Some(found) = self.find_cached(keys.clone()).await? {
             return Ok(found);

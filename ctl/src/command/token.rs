@@ -1,0 +1,195 @@
+//! Implements `ctl token`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use shoal_docker::object;
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::units::duration;
+use shoal_proto::v1::tokens_client::TokensClient;
+use shoal_proto::v1::{self, UserRole};
+use shoal_rpc::client::Transport;
+
+use crate::client::Client;
+use crate::command::ListArgs;
+use crate::ui::batch_errors::Batch;
+use crate::ui::listing::{Row, Table};
+use crate::ui::{output, time};
+
+const GRANTS_HELP: &str = "\
+Grants (\"*\" matches any text, except in bind=):
+  network=NAME     Attach to a network outside the token's stacks
+  volume=NAME      Use a volume outside the token's stacks
+  secret=NAME      Mount a secret outside the token's stacks
+  config=NAME      Mount a config outside the token's stacks
+  image=REPO       Build, tag and push images such as ghcr.io/acme/*
+  backup=LOCATION  Back up volumes to this repository
+  log=ADDRESS      Ship logs to this address
+  subnet=CIDR      Create a network with this subnet
+  bind=PATH        Mount exactly this host path
+  capability=NAME  Add this Linux capability
+  host             Use privileged, host namespaces, devices and any host path; equivalent to root";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create an API token and print it once
+    #[command(after_help = GRANTS_HELP)]
+    Create(Create),
+    /// List API tokens
+    #[command(visible_alias = "list")]
+    Ls(ListArgs),
+    /// Change the grants of a deployer's token
+    #[command(after_help = GRANTS_HELP)]
+    Update {
+        /// Token name
+        name: String,
+        /// Add a grant
+        #[arg(long, value_name = "GRANT", required_unless_present = "grant_rm")]
+        grant_add: Vec<String>,
+        /// Remove a grant; services that use it keep running
+        #[arg(long, value_name = "GRANT")]
+        grant_rm: Vec<String>,
+    },
+    /// Revoke API tokens and end their open calls
+    #[command(visible_alias = "rm")]
+    Revoke {
+        /// Token names
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
+    /// Show your user name and permissions
+    Whoami,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Create {
+    /// Token name, which events show as token:NAME
+    name: String,
+    /// Role of the token's user
+    #[arg(long, value_enum)]
+    role: Role,
+    /// Limit a deployer to matching stacks, such as shop or 'pr-*' (default: all stacks)
+    #[arg(long, value_name = "PATTERN")]
+    stack: Vec<String>,
+    /// Make an exception to a deployer's limits
+    #[arg(long, value_name = "GRANT")]
+    grant: Vec<String>,
+    /// Expire the token after this time, such as 30d (default: never)
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    expires: Option<Duration>,
+    /// Print only the token
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Role {
+    /// Read state and logs, without secrets or environment values
+    Viewer,
+    /// Build, deploy and debug stacks, without access to the hosts
+    Deployer,
+    /// Do everything; equivalent to root on every node
+    Admin,
+}
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("ID", "ID"),
+        ("Name", "NAME"),
+        ("Role", "ROLE"),
+        ("Stacks", "STACKS"),
+        ("Grants", "GRANTS"),
+        ("CreatedAt", "CREATED"),
+        ("CreatedBy", "CREATED BY"),
+        ("Expires", "EXPIRES"),
+    ],
+    shown: &["Name", "Role", "Stacks", "Grants", "CreatedAt", "Expires"],
+};
+
+pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
+    let mut tokens = TokensClient::new(client.transport());
+    match command {
+        Command::Create(args) => create(tokens, args).await?,
+        Command::Ls(args) => {
+            let listed = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
+            args.print(TABLE, &listed.iter().map(row).collect::<Vec<_>>(), &listed)?;
+        }
+        Command::Update { name, grant_add: add_grants, grant_rm: remove_grants } => {
+            let request = v1::UpdateTokenRequest { token: name.clone(), add_grants, remove_grants };
+            tokens.update_token(request).await?;
+            output::line(name)?;
+        }
+        Command::Revoke { names } => {
+            let mut batch = Batch::new();
+            for name in names {
+                let request = v1::RevokeTokenRequest { token: name.clone() };
+                if batch.value(tokens.revoke_token(request).await).is_some() {
+                    output::line(name)?;
+                }
+            }
+            return Ok(batch.code);
+        }
+        Command::Whoami => whoami(tokens.who_am_i(v1::WhoAmIRequest {}).await?.into_inner())?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn create(mut tokens: TokensClient<Transport>, args: Create) -> anyhow::Result<()> {
+    let Create { name, role, stack: mut stacks, grant: grants, expires, quiet } = args;
+    let role = match role {
+        Role::Viewer => UserRole::Viewer,
+        Role::Deployer => UserRole::Deployer,
+        Role::Admin => UserRole::Admin,
+    };
+    if role == UserRole::Deployer && stacks.is_empty() {
+        stacks.push("*".to_owned());
+    }
+    let request = v1::CreateTokenRequest {
+        name: name.clone(),
+        access: Some(v1::Access { role: role.into(), stacks, grants }),
+        expires_in: expires.map(proto_duration),
+    };
+    let created = tokens.create_token(request).await?.into_inner();
+    if !quiet {
+        output::note(format!("Created the {role} token {name}. It is shown only once:"));
+    }
+    output::line(created.secret)
+}
+
+fn whoami(user: v1::WhoAmIResponse) -> anyhow::Result<()> {
+    let access = user.access.unwrap_or_default();
+    let lines = [
+        ("Name:", user.name),
+        ("Role:", access.role().to_string()),
+        ("Stacks:", access.stacks.join(", ")),
+        ("Grants:", access.grants.join(", ")),
+        ("Expires:", expiry(user.expires_at.as_ref())),
+    ];
+    let mut lines = lines.iter().filter(|(_, value)| !value.is_empty());
+    lines.try_for_each(|(label, value)| output::line(format!("{label:<9}{value}")))
+}
+
+fn expiry(expires_at: Option<&Timestamp>) -> String {
+    match expires_at {
+        None => "never".to_owned(),
+        Some(_) if time::is_pending(expires_at) => time::format_go(expires_at),
+        Some(_) => "expired".to_owned(),
+    }
+}
+
+fn row(token: &v1::ApiToken) -> Row {
+    let access = token.access.clone().unwrap_or_default();
+    let fields = object! {
+        "ID": &token.id,
+        "Name": &token.name,
+        "Role": access.role().to_string(),
+        "Stacks": access.stacks.join(", "),
+        "Grants": access.grants.join(", "),
+        "CreatedAt": time::ago(token.meta.as_ref().and_then(|meta| meta.created_at.as_ref())),
+        "CreatedBy": &token.created_by,
+        "Expires": expiry(token.expires_at.as_ref()),
+    };
+    Row::new(&token.name, fields)
+}

@@ -1,0 +1,163 @@
+//! The limits of users who are not admins.
+//!
+//! The method table decides which RPCs a role may call. A [`Policy`] adds three checks, each of
+//! which covers the whole API:
+//!
+//! - [`Policy::authorize_request`]: a deployer's request must target the deployer's own objects.
+//! - [`Policy::authorize_changes`]: so must the resulting change set, whose specs may use only
+//!   allowlisted fields.
+//! - [`Policy::redact`]: responses lose their sensitive fields.
+//!
+//! Methods, object kinds and spec fields that this module does not know are denied.
+
+mod allowlist;
+mod changes;
+mod grant;
+mod image;
+mod redact;
+mod request;
+mod spec;
+pub mod target;
+pub mod token;
+mod volume;
+
+use std::collections::BTreeMap;
+
+use shoal_proto::StackId;
+use shoal_proto::v1::{Access, UserRole};
+
+pub use grant::{Grant, GrantError, GrantKind};
+pub use redact::Redaction;
+pub use request::{RequestError, Visibility};
+
+use crate::store::{Key, Object, Payload, Store};
+
+/// The label that assigns a secret or config to a stack that does not declare it.
+const OWNER_LABEL: &str = "shoal.owner";
+
+/// A missing permission.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum Denied {
+    #[error("permission denied: {subject} needs the admin role")]
+    Admin { subject: String },
+    #[error(
+        "permission denied: this needs the deployer role for stack {stack}; your stacks: {own}"
+    )]
+    Stack { stack: String, own: String },
+    #[error(
+        "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
+         token update TOKEN --grant-add {grant}\""
+    )]
+    Grant { subject: String, grant: Grant },
+    #[error(
+        "permission denied: {kind} {name} needs the admin role, or a name that starts with the \
+         name of your stack and \"_\""
+    )]
+    Name { kind: String, name: String },
+}
+
+impl Denied {
+    /// Names the object whose spec was denied.
+    fn within(mut self, kind: &str, name: &str) -> Self {
+        if let Self::Admin { subject } | Self::Grant { subject, .. } = &mut self {
+            *subject = format!("{kind} {name}: {subject}");
+        }
+        self
+    }
+}
+
+/// Evaluates the permissions of a viewer or deployer against the cluster state.
+pub struct Policy<'a> {
+    store: &'a Store,
+    access: &'a Access,
+    /// The objects that the change set under review writes.
+    pending: BTreeMap<Key, Object>,
+}
+
+impl<'a> Policy<'a> {
+    /// Creates the policy of a user who is not an admin.
+    #[must_use]
+    pub fn new(store: &'a Store, access: &'a Access) -> Self {
+        Self { store, access, pending: BTreeMap::new() }
+    }
+
+    /// Returns an object as it will be after the pending changes.
+    fn object(&self, key: Key) -> Option<Object> {
+        self.pending.get(&key).cloned().or_else(|| self.store.object(key))
+    }
+
+    fn stack_name(&self, id: Option<StackId>) -> Option<String> {
+        match self.object(Key::Stack(id?))? {
+            Object::Stack(stack) => Some(stack.spec.name.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the user manages the named stack, which need not exist.
+    fn manages(&self, stack: &str) -> bool {
+        self.access.role() == UserRole::Deployer
+            && self.access.stacks.iter().any(|pattern| grant::matches(pattern, stack))
+    }
+
+    fn manages_id(&self, id: Option<StackId>) -> bool {
+        self.stack_name(id).is_some_and(|name| self.manages(&name))
+    }
+
+    fn require_stack(&self, stack: &str) -> Result<(), Denied> {
+        if self.manages(stack) {
+            return Ok(());
+        }
+        Err(Denied::Stack { stack: stack.to_owned(), own: self.access.stacks.join(", ") })
+    }
+
+    /// Checks that the user manages the stack of an object.
+    fn require_owner(&self, stack: Option<StackId>, kind: &str, name: &str) -> Result<(), Denied> {
+        let subject = format!("{kind} {name}, which is not part of a stack,");
+        self.require_stack(&self.stack_name(stack).ok_or(Denied::Admin { subject })?)
+    }
+
+    fn owns_payload(&self, payload: &Payload) -> bool {
+        match payload.stack {
+            Some(_) => self.manages_id(payload.stack),
+            None => payload.spec.labels.get(OWNER_LABEL).is_some_and(|stack| self.manages(stack)),
+        }
+    }
+
+    /// Returns the user's stack for which `name` is reserved, because it starts with the stack's
+    /// name and one of `separators`. Another user's stack with a longer match takes precedence.
+    fn namespace<'n>(&self, name: &'n str, separators: &[char]) -> Option<&'n str> {
+        let mut found = None;
+        for prefix in name.rmatch_indices(separators).map(|(end, _)| &name[..end]) {
+            if self.manages(prefix) {
+                found = Some(prefix);
+            }
+            if self.store.stack_by_name(prefix).is_some() {
+                break;
+            }
+        }
+        found
+    }
+
+    /// Checks that the user has a grant for `value`, which `subject` needs.
+    fn require_grant(&self, kind: GrantKind, value: &str, subject: &str) -> Result<(), Denied> {
+        let mut grants = self.access.grants.iter().filter_map(|text| text.parse::<Grant>().ok());
+        if grants.any(|grant| grant.covers(kind, value)) {
+            return Ok(());
+        }
+        let grant = Grant { kind, pattern: value.to_owned() };
+        Err(Denied::Grant { subject: subject.to_owned(), grant })
+    }
+
+    fn require_host(&self, subject: &str) -> Result<(), Denied> {
+        self.require_grant(GrantKind::Host, "", subject)
+    }
+
+    /// Checks that the user has a grant for an object outside the user's stacks.
+    fn require_shared(&self, kind: GrantKind, name: &str) -> Result<(), Denied> {
+        self.require_grant(kind, name, &format!("{kind} {name}, which is outside your stacks,"))
+    }
+}
+
+#[cfg(test)]
+mod tests;

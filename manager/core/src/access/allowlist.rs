@@ -1,0 +1,134 @@
+//! The fields that a deployer may set. Every other field needs the `host` grant, so a new field is
+//! denied until it is listed here. The values of some listed fields are checked separately.
+
+use prost::{Message, Name};
+use prost_reflect::{DynamicMessage, ReflectMessage as _, Value};
+use shoal_proto::api::json::DESCRIPTORS;
+
+use super::{Denied, Policy};
+
+/// Message names, each with its allowed fields.
+pub(super) const ALLOWED: &[(&str, &str)] = &[
+    ("Affinity", "service topology anti preferred"),
+    ("BackupDump", "service command user"),
+    ("BackupPolicy", "repository schedule time_zone keep stop dump timeout"),
+    ("BackupRepository", "location password_secret credentials_secret"),
+    ("BlockIo", "weight"),
+    ("BuildContext", "directory sent url image listed"),
+    ("BuildOutput", "kind"),
+    ("BuildSecret", "id data"),
+    (
+        "BuildSpec",
+        "context additional_contexts dockerfile dockerfile_name ignore target args labels tags \
+         platforms secrets no_cache no_cache_filter pull network extra_hosts cache_from cache_to \
+         source_date_epoch shm_size_bytes ulimits registry_auths output check",
+    ),
+    ("ClientFile", "descriptor device inode path"),
+    (
+        "ContainerLimits",
+        "memory_bytes memory_swap_bytes memory_reservation_bytes nano_cpus cpu_shares cpu_quota \
+         cpu_period cpuset_cpus cpuset_mems pids block_io memory_swappiness",
+    ),
+    (
+        "ContainerSpec",
+        "image command set_command args set_args env working_dir user hostname labels mounts \
+         healthcheck stop_signal stop_grace_period read_only cap_add cap_drop no_new_privileges \
+         init tty group_add sysctls ulimits shm_size_bytes extra_hosts payloads limits open_stdin \
+         stdin_once log security network_mode pid_mode ipc_mode uts_mode cgroup_mode userns_mode \
+         dns dns_search dns_options oom_score_adj domainname post_start pre_stop links name",
+    ),
+    ("Dependency", "service condition required restart"),
+    ("Duration", "seconds nanos"),
+    ("ExecHeader", "container command env working_dir user tty stdin detach size"),
+    ("GenericReservation", "kind count"),
+    ("HealthCheck", "test interval timeout start_period start_interval retries"),
+    ("Hook", "command env user working_dir"),
+    (
+        "HttpRoute",
+        "host path port tls certificate key http2 strip_prefix redirect redirect_status headers \
+         basic_auth allow max_body response_timeout idle_timeout hold_timeout drain_timeout \
+         sticky_cookie access_log",
+    ),
+    ("InterfaceSpec", "name gateway_priority sysctls"),
+    ("LogDriver", "name options"),
+    (
+        "Mount",
+        "type source target read_only tmpfs_size_bytes tmpfs_mode create_host_path no_copy \
+         disposable subpath volume external tmpfs_options inherited shared_storage replicas node_id",
+    ),
+    ("NetworkAttachmentSpec", "network_id aliases address address6 interface"),
+    (
+        "NetworkSpec",
+        "name labels subnet gateway mtu ip_range aux_addresses internal attachable enable_ipv6 \
+         subnet6 pairs",
+    ),
+    ("AddressPair", "address address6"),
+    ("PayloadReference", "kind payload_id name target uid gid mode env writable"),
+    ("Placement", "constraints spread max_replicas_per_node strategy affinities platforms"),
+    ("Platform", "architecture os variant"),
+    (
+        "PortSpec",
+        "protocol target_port published_port mode host_ip name published_from published_to \
+         proxy_protocol extra_ports single_target",
+    ),
+    ("RegistryAuth", "registry username password identity_token"),
+    ("ReplicatedJobMode", "max_concurrent total_completions"),
+    ("ReplicatedMode", "replicas"),
+    ("Resources", "nano_cpus memory_bytes pids"),
+    ("RestartPolicy", "condition delay max_attempts window require_successful_start"),
+    ("Schedule", "cron time_zone concurrency starting_deadline suspended"),
+    ("ServiceMode", "replicated global replicated_job global_job"),
+    (
+        "ServiceSpec",
+        "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes",
+    ),
+    ("StackSpec", "name volumes source inactive"),
+    ("StackVolume", "key name external options backup"),
+    (
+        "TaskSpec",
+        "container reservations restart placement networks force_update generic_reservations \
+         fenced priority semantics on_unhealthy pull pull_after image_origin volumes_from",
+    ),
+    ("TerminalSize", "columns rows"),
+    ("Ulimit", "name soft hard"),
+    (
+        "UpdateConfig",
+        "parallelism delay failure_action monitor max_failure_ratio order progress_deadline",
+    ),
+    ("VolumeOptions", "options labels labels_only"),
+    ("VolumesFrom", "service read_only"),
+];
+
+impl Policy<'_> {
+    /// Checks that `message` sets only allowed fields, at any depth.
+    pub(super) fn check_fields<M: Message + Name>(&self, message: &M) -> Result<(), Denied> {
+        let descriptor = DESCRIPTORS.get_message_by_name(&M::full_name());
+        let decode =
+            |descriptor| DynamicMessage::decode(descriptor, &*message.encode_to_vec()).ok();
+        let Some(message) = descriptor.and_then(decode) else { return self.require_host(M::NAME) };
+        match unlisted_field(&Value::Message(message)) {
+            Some(field) => self.require_host(&format!("the setting {field}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the name of the first field in `value` that is set but not allowed.
+fn unlisted_field(value: &Value) -> Option<String> {
+    match value {
+        Value::List(items) => items.iter().find_map(unlisted_field),
+        Value::Map(entries) => entries.values().filter_map(unlisted_field).min(),
+        Value::Message(message) => {
+            let descriptor = message.descriptor();
+            let allowed = ALLOWED.iter().find(|(name, _)| *name == descriptor.name());
+            let allowed = allowed.map_or("", |(_, fields)| fields);
+            message.fields().find_map(|(field, value)| {
+                match allowed.split(' ').any(|name| name == field.name()) {
+                    true => unlisted_field(value),
+                    false => Some(field.name().to_owned()),
+                }
+            })
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,157 @@
+//! Checks a deployer's change set before it is committed. This covers every way to write a spec,
+//! including rollbacks and updates of secrets.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSpec};
+
+use super::{Denied, GrantKind, OWNER_LABEL, Policy};
+use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
+
+impl Policy<'_> {
+    /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,
+    /// and marks the services whose image tags nodes must not adopt.
+    ///
+    /// # Errors
+    /// Returns the first missing permission.
+    pub fn authorize_changes(mut self, changes: &mut Changes) -> Result<(), Denied> {
+        for object in changes.objects_mut() {
+            self.annotate(object);
+            self.pending.insert(object.key(), object.clone());
+        }
+        for key in changes.as_slice().iter().filter_map(Change::changed) {
+            let old = self.store.object(key);
+            old.iter().try_for_each(|old| self.check_owner(old))?;
+            let Some(new) = self.pending.get(&key) else { continue };
+            self.check_owner(new)?;
+            match new {
+                Object::Stack(stack) => self.check_stack_write(stack)?,
+                Object::Service(service) => self.check_service_write(service)?,
+                Object::Network(network) => self.check_network_write(network)?,
+                Object::Payload(payload) => self.check_payload_write(payload)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn annotate(&self, object: &mut Object) {
+        match object {
+            Object::Service(service) => {
+                let old = self.store.service(service.id).map(|old| old.image());
+                if old != Some(service.image()) && self.check_tag(service.image()).is_err() {
+                    Arc::make_mut(service).untrusted_tag = true;
+                }
+            }
+            Object::Payload(payload) if payload.stack.is_none() => {
+                let name = payload.spec.name.clone();
+                if self.store.newest_payload(payload.kind(), &name).is_none()
+                    && let Some(stack) = self.namespace(&name, &['_'])
+                {
+                    let spec = Arc::make_mut(&mut Arc::make_mut(payload).spec);
+                    spec.labels.insert(OWNER_LABEL.to_owned(), stack.to_owned());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn check_owner(&self, object: &Object) -> Result<(), Denied> {
+        let denied = || Denied::Admin { subject: format!("changing {}", object.key()) };
+        let check_parent = |key| self.check_owner(&self.object(key).ok_or_else(denied)?);
+        match object {
+            Object::Stack(stack) => self.require_stack(&stack.spec.name),
+            Object::StackRevision(revision) => check_parent(Key::Stack(revision.id.stack)),
+            Object::Service(one) => self.require_owner(one.stack, "service", &one.spec.name),
+            Object::Revision(revision) => check_parent(Key::Service(revision.id.service)),
+            Object::Task(task) => check_parent(Key::Service(task.service)),
+            Object::Network(one) => self.require_owner(one.stack, "network", &one.spec.name),
+            Object::Volume(volume) if volume.is_path() => {
+                self.require_grant(GrantKind::Bind, &volume.name, "a bind mount")
+            }
+            Object::Volume(volume) => self.check_volume(&volume.name),
+            Object::Payload(payload) => match payload.kind() {
+                PayloadKind::ServiceLogin => {
+                    check_parent(Key::Service(payload.spec.name.parse().map_err(|_| denied())?))
+                }
+                PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files => {
+                    self.check_payload_owner(payload)
+                }
+                _ => Err(denied()),
+            },
+            _ => Err(denied()),
+        }
+    }
+
+    pub(super) fn check_payload_owner(&self, payload: &Payload) -> Result<(), Denied> {
+        if self.owns_payload(payload) {
+            return Ok(());
+        }
+        let (kind, name) = (payload.kind().to_string(), payload.spec.name.clone());
+        match self.store.newest_payload(payload.kind(), &name) {
+            None if payload.stack.is_none() => Err(Denied::Name { kind, name }),
+            _ => self.require_owner(payload.stack, &kind, &name),
+        }
+    }
+
+    fn check_stack_write(&self, stack: &Stack) -> Result<(), Denied> {
+        if self.store.stack(stack.id).is_some_and(|old| old.spec == stack.spec) {
+            return Ok(());
+        }
+        // These parts become objects, which are checked individually.
+        let (services, networks, payloads) = (Vec::new(), Vec::new(), Vec::new());
+        self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
+        stack.spec.volumes.iter().try_for_each(|volume| self.check_declared_volume(volume))
+    }
+
+    fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
+        let (old, name) = (self.store.service(service.id), &service.spec.name);
+        // A deployer may scale, restart and remove a service to which an admin gave more access.
+        if old.is_some_and(|old| without_counts(&old.spec) == without_counts(&service.spec)) {
+            return Ok(());
+        }
+        if old.is_none_or(|old| old.spec.name != *name) && self.namespace(name, &['_']).is_none() {
+            return Err(Denied::Name { kind: "service".to_owned(), name: name.clone() });
+        }
+        self.check_service(service).map_err(|denied| denied.within("service", name))
+    }
+
+    fn check_network_write(&self, network: &Network) -> Result<(), Denied> {
+        let spec = &*network.spec;
+        if self.store.network(network.id).is_none() {
+            self.check_new_name(GrantKind::Network, &spec.name)?;
+        }
+        self.check_fields(spec).map_err(|denied| denied.within("network", &spec.name))?;
+        let subject = format!("network {}: a fixed subnet", spec.name);
+        let mut subnets = [&spec.subnet, &spec.subnet6].into_iter().filter(|one| !one.is_empty());
+        subnets.try_for_each(|subnet| self.require_grant(GrantKind::Subnet, subnet, &subject))
+    }
+
+    fn check_payload_write(&self, payload: &Payload) -> Result<(), Denied> {
+        let kind = match payload.kind() {
+            PayloadKind::Secret => GrantKind::Secret,
+            PayloadKind::Config => GrantKind::Config,
+            _ => return Ok(()),
+        };
+        // A new version is a new object, but it replaces the previous version.
+        match self.store.newest_payload(payload.kind(), &payload.spec.name) {
+            Some(previous) => self.check_payload_owner(previous),
+            None => self.check_new_name(kind, &payload.spec.name),
+        }
+    }
+
+    /// Prevents a deployer from taking a name that another stack may later refer to as external.
+    fn check_new_name(&self, kind: GrantKind, name: &str) -> Result<(), Denied> {
+        match self.namespace(name, &['_']) {
+            Some(_) => Ok(()),
+            None => self.require_shared(kind, name),
+        }
+    }
+}
+
+/// Returns a spec without its replica count and its counter of forced updates.
+fn without_counts(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = ServiceSpec { mode: None, ..spec.clone() };
+    spec.task.get_or_insert_default().force_update = 0;
+    spec
+}

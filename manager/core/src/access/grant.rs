@@ -1,0 +1,130 @@
+//! Grants: the exceptions that an admin makes to a deployer's limits.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// The type of resource that a grant opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GrantKind {
+    /// Every setting that gives access to a host. Equivalent to root.
+    Host,
+    /// Bind mounts of exactly one host path.
+    Bind,
+    /// An added Linux capability.
+    Capability,
+    /// A fixed subnet, for which the hosts get a route.
+    Subnet,
+    /// A network outside the deployer's stacks.
+    Network,
+    /// A volume outside the deployer's stacks.
+    Volume,
+    /// A secret outside the deployer's stacks.
+    Secret,
+    /// A config outside the deployer's stacks.
+    Config,
+    /// The tags of an image repository.
+    Image,
+    /// The location of a backup repository.
+    Backup,
+    /// The address of a log collector.
+    Log,
+}
+
+const KINDS: [(GrantKind, &str); 11] = [
+    (GrantKind::Host, "host"),
+    (GrantKind::Bind, "bind"),
+    (GrantKind::Capability, "capability"),
+    (GrantKind::Subnet, "subnet"),
+    (GrantKind::Network, "network"),
+    (GrantKind::Volume, "volume"),
+    (GrantKind::Secret, "secret"),
+    (GrantKind::Config, "config"),
+    (GrantKind::Image, "image"),
+    (GrantKind::Backup, "backup"),
+    (GrantKind::Log, "log"),
+];
+
+/// A grant, written as `host` or `KIND=PATTERN`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grant {
+    pub(super) kind: GrantKind,
+    pub(super) pattern: String,
+}
+
+/// A malformed grant.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum GrantError {
+    #[error(
+        "invalid grant {0:?}: expected host or KIND=PATTERN; valid kinds: {kinds}",
+        kinds = KINDS.map(|(_, name)| name)[1..].join(", ")
+    )]
+    Syntax(String),
+    #[error(
+        "invalid grant {0:?}: expected an absolute path without \"*\", because a symlink below a \
+         mounted directory can point anywhere"
+    )]
+    Path(String),
+}
+
+impl Grant {
+    pub(super) fn covers(&self, kind: GrantKind, value: &str) -> bool {
+        use GrantKind::{Backup, Bind, Capability, Host, Log, Subnet};
+        match self.kind {
+            Host => matches!(kind, Host | Bind | Capability | Subnet),
+            own if own != kind => false,
+            Capability => matches(&capability_name(&self.pattern), value),
+            // A wildcard must not match a path that leaves its directory.
+            Backup | Log if value.contains("..") || value.contains('%') => self.pattern == value,
+            _ => matches(&self.pattern, value),
+        }
+    }
+}
+
+/// Normalizes the name of a capability to the form `NET_ADMIN`.
+pub(super) fn capability_name(name: &str) -> String {
+    let name = name.to_ascii_uppercase();
+    name.strip_prefix("CAP_").unwrap_or(&name).to_owned()
+}
+
+/// Matches `text` against a pattern in which `*` stands for any sequence of characters.
+pub(super) fn matches(pattern: &str, text: &str) -> bool {
+    let Some((first, pattern)) = pattern.split_once('*') else { return pattern == text };
+    let (middle, last) = pattern.rsplit_once('*').unwrap_or(("", pattern));
+    let Some(rest) = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else {
+        return false;
+    };
+    middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+}
+
+impl FromStr for Grant {
+    type Err = GrantError;
+
+    fn from_str(text: &str) -> Result<Self, GrantError> {
+        let (name, pattern) = text.split_once('=').unwrap_or((text, ""));
+        let kind = KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind);
+        let kind = kind.filter(|kind| (*kind == GrantKind::Host) == pattern.is_empty());
+        match kind.filter(|_| !text.ends_with('=') && !text.contains(char::is_control)) {
+            None => Err(GrantError::Syntax(text.to_owned())),
+            Some(GrantKind::Bind) if !pattern.starts_with('/') || pattern.contains('*') => {
+                Err(GrantError::Path(text.to_owned()))
+            }
+            Some(kind) => Ok(Self { kind, pattern: pattern.to_owned() }),
+        }
+    }
+}
+
+impl fmt::Display for GrantKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(KINDS.iter().find(|(kind, _)| kind == self).map_or("", |(_, name)| name))
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.kind {
+            GrantKind::Host => write!(f, "{}", self.kind),
+            kind => write!(f, "{kind}={}", self.pattern),
+        }
+    }
+}

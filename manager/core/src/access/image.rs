@@ -1,0 +1,111 @@
+//! Decides which image names a deployer may use and assign, and confines a deployer's builds.
+//!
+//! The repositories `STACK`, `STACK-*`, `STACK_*` and `STACK/*` belong to a stack, both without a
+//! registry and in the cluster registry.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::spec::image_name::{self, CLUSTER, DOCKER_HUB};
+use shoal_proto::v1::build_context::Source;
+use shoal_proto::v1::{BuildSpec, ImageOrigin};
+
+use super::{Denied, GrantKind, Policy};
+use crate::store::Service;
+
+const SEPARATORS: [char; 3] = ['-', '_', '/'];
+
+impl Policy<'_> {
+    /// Checks that the user may create, move, remove or push the tag `name`.
+    pub(super) fn check_tag(&self, name: &str) -> Result<(), Denied> {
+        let repository = image_name::repository(name);
+        let path = local_path(&repository).filter(|_| repository != "sha256");
+        let is_affected = |service: &Arc<Service>| {
+            let is_confined =
+                || service.spec.task.iter().all(|task| self.check_task(service, task).is_ok());
+            image_name::repository(service.image()) == repository
+                && !(self.manages_id(service.stack)
+                    && (service.image().contains('@') || is_confined()))
+        };
+        if path.is_some_and(|path| self.namespace(&path, &SEPARATORS).is_some())
+            && !self.store.services().any(is_affected)
+        {
+            return Ok(());
+        }
+        let subject = format!(
+            "the image name {repository}, which is not STACK or STACK-* or is used outside your \
+             stacks,"
+        );
+        self.require_grant(GrantKind::Image, &repository, &subject)
+    }
+
+    /// Checks that `name` is not the name of an image that was built for another user's stack.
+    pub(super) fn check_image_use(&self, name: &str) -> Result<(), Denied> {
+        let repository = image_name::repository(name);
+        match self.denied_repositories().contains(&repository) {
+            true => self.require_shared(GrantKind::Image, &repository),
+            false => Ok(()),
+        }
+    }
+
+    fn denied_repositories(&self) -> BTreeSet<String> {
+        let is_built_for_stack = |service: &Service, repository: &str| {
+            let is_local = service.spec.task.as_ref()?.image_origin() == ImageOrigin::Local
+                || image_name::split_registry(repository).0 == CLUSTER;
+            let (path, stack) = (local_path(repository)?, self.stack_name(service.stack)?);
+            Some(is_local && path.strip_prefix(&stack)?.starts_with(SEPARATORS))
+        };
+        self.store
+            .services()
+            .filter(|service| !self.manages_id(service.stack))
+            .map(|service| (service, image_name::repository(service.image())))
+            .filter(|(service, repository)| is_built_for_stack(service, repository) == Some(true))
+            .map(|(_, repository)| repository)
+            .filter(|repository| self.require_shared(GrantKind::Image, repository).is_err())
+            .collect()
+    }
+
+    /// Checks a build, and separates its caches from those of users with other stacks.
+    pub(super) fn confine_build(&self, spec: &mut BuildSpec) -> Result<(), Denied> {
+        if let Some(entitlement) = spec.entitlements.first() {
+            self.require_host(&format!("the entitlement {entitlement}"))?;
+        }
+        self.check_fields(spec)?;
+        if !matches!(spec.network.as_str(), "" | "default" | "none") {
+            self.require_host(&format!("the build network {}", spec.network))?;
+        }
+        spec.tags.iter().try_for_each(|tag| self.check_tag(tag))?;
+        // Importing a cache pulls its tag, and exporting a cache assigns it.
+        for entry in spec.cache_from.iter().chain(&spec.cache_to) {
+            for option in entry.split(',') {
+                match option.split_once('=') {
+                    Some(("ref", name)) => self.check_tag(name)?,
+                    Some(_) => {}
+                    None => self.check_tag(option)?,
+                }
+            }
+        }
+        spec.cache_scope = format!("[{}]", self.access.stacks.join(","));
+        spec.denied_images = self.denied_repositories().into_iter().collect();
+        for context in spec.context.iter_mut().chain(spec.additional_contexts.values_mut()) {
+            match &mut context.source {
+                Some(Source::Listed(name)) => name.insert_str(0, &spec.cache_scope),
+                Some(Source::Url(url))
+                    if !["http://", "https://", "github.com/"]
+                        .iter()
+                        .any(|start| url.starts_with(start)) =>
+                {
+                    self.require_host("a build context that is not fetched over HTTP or HTTPS")?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the path of a repository with a trailing slash, unless it names an external registry.
+fn local_path(repository: &str) -> Option<String> {
+    let (registry, path) = image_name::split_registry(repository);
+    [DOCKER_HUB, CLUSTER].contains(&registry).then(|| format!("{path}/"))
+}

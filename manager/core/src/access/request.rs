@@ -1,0 +1,271 @@
+//! Checks the target of a deployer's call, on the manager that receives it.
+
+use prost::Message;
+use shoal_proto::spec::image_name;
+use shoal_proto::v1::{
+    self, PayloadKind, build_request, exec_stream_request, import_image_request,
+};
+
+use super::target::{NestedTarget, PlanTarget, Target, nested_target, target};
+use super::{Denied, Policy};
+use crate::lookup::{self, LookupError};
+use crate::store::{Service, Task};
+use crate::{secrets_configs, volume_operation};
+
+/// How much of a response the caller may see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Visibility {
+    /// Everything, because the call concerns only the caller's own objects.
+    Full,
+    /// What [`Policy::redact`] leaves.
+    Redacted,
+}
+
+/// The reason why a request is not served.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The user lacks a permission.
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    /// The target does not exist.
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    /// The message is malformed.
+    #[error("invalid request: {0}")]
+    Decode(#[from] prost::DecodeError),
+}
+
+impl Policy<'_> {
+    /// Checks the first request message of a deployer's call of `method`, and rewrites it where
+    /// necessary. A method without a rule is denied unless it is open to viewers.
+    ///
+    /// # Errors
+    /// Fails if the message is malformed, or its target is missing or not the user's.
+    pub fn authorize_request(
+        &self,
+        method: &str,
+        is_open_to_viewers: bool,
+        message: &mut Vec<u8>,
+    ) -> Result<Visibility, RequestError> {
+        if self.authorize_stack_call(method, message)?
+            || self.authorize_container_call(method, message)?
+        {
+            return Ok(Visibility::Full);
+        }
+        if self.authorize_object_call(method, message)?
+            || self.authorize_image_call(method, message)?
+            || self.authorize_volume_call(method, message)?
+            || is_open_to_viewers
+        {
+            return Ok(Visibility::Redacted);
+        }
+        Err(Denied::Admin { subject: method.to_owned() }.into())
+    }
+
+    /// Checks a call that concerns a whole stack. Returns `false` for other methods.
+    fn authorize_stack_call(&self, method: &str, message: &[u8]) -> Result<bool, RequestError> {
+        let name = match method {
+            "RemoveStack" | "RollbackStack" | "GetStackRevision" | "GetDeployState" => {
+                let name = target(message)?;
+                lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
+            }
+            "DeployStack" => nested_target(message)?,
+            "PlanStack" => {
+                let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();
+                deploy.inner.unwrap_or_default().name
+            }
+            // These handlers reach the cluster only through further calls as the same user.
+            "ValidateProject" | "PlanProject" | "DeployProject" => return Ok(true),
+            _ => return Ok(false),
+        };
+        self.require_stack(&name)?;
+        Ok(true)
+    }
+
+    /// Checks a call that concerns a service, secret or config. Returns `false` for other methods.
+    fn authorize_object_call(
+        &self,
+        method: &str,
+        message: &mut Vec<u8>,
+    ) -> Result<bool, RequestError> {
+        match method {
+            "UpdateService" | "RollbackService" | "ScaleService" | "RemoveService" => {
+                self.require_service(lookup::service(self.store, &target(message)?)?)?;
+            }
+            "Logs" => *message = self.pin_logs(Message::decode(&message[..])?)?.encode_to_vec(),
+            // The change set is checked.
+            "CreateSecret" | "CreateConfig" | "RemoveSecret" | "RemoveConfig" => {}
+            // An update without changes would confirm a guess of the data.
+            "UpdateSecret" | "UpdateConfig" => {
+                let is_secret = method == "UpdateSecret";
+                let kind = if is_secret { PayloadKind::Secret } else { PayloadKind::Config };
+                if let Ok(payload) = secrets_configs::find(self.store, kind, &target(message)?) {
+                    self.check_payload_owner(payload)?;
+                }
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn require_service(&self, service: &Service) -> Result<(), Denied> {
+        self.require_owner(service.stack, "service", &service.spec.name)
+    }
+
+    /// Checks that the user manages the service of `task`, and returns that service.
+    fn require_task(&self, task: &Task) -> Result<&Service, RequestError> {
+        let service = lookup::service(self.store, &task.service.to_string())?;
+        self.require_service(service)?;
+        Ok(service)
+    }
+
+    /// Checks the source of logs, and returns a request that cannot resolve to another source.
+    fn pin_logs(&self, request: v1::LogsRequest) -> Result<v1::LogsRequest, RequestError> {
+        let mut pinned = v1::LogsRequest { options: request.options, ..Default::default() };
+        if !request.stack.is_empty() {
+            pinned.stack.clone_from(&lookup::stack(self.store, &request.stack)?.spec.name);
+            self.require_stack(&pinned.stack)?;
+            return Ok(pinned);
+        }
+        let task = match lookup::service(self.store, &request.service) {
+            _ if !request.task.is_empty() => lookup::task(self.store, &request.task)?,
+            Err(error) => lookup::task(self.store, &request.service).map_err(|_| error)?,
+            Ok(service) => {
+                self.require_service(service)?;
+                return Ok(v1::LogsRequest { service: service.id.to_string(), ..pinned });
+            }
+        };
+        self.require_task(task)?;
+        Ok(v1::LogsRequest { task: task.id.to_string(), ..pinned })
+    }
+
+    /// Checks a call that concerns a container, and replaces the container's name with the ID of
+    /// the checked task. Returns `false` for other methods.
+    fn authorize_container_call(
+        &self,
+        method: &str,
+        message: &mut Vec<u8>,
+    ) -> Result<bool, RequestError> {
+        let (has_header, enters) = match method {
+            "InspectContainer" | "ContainerLogs" | "WaitContainer" | "RestartContainer"
+            | "StopContainer" => (false, false),
+            "KillContainer" | "TopContainer" | "DiffContainer" | "ExportContainer"
+            | "CopyFromContainer" => (false, true),
+            "ExecContainer" | "AttachContainer" | "CopyToContainer" | "ForwardPort" => (true, true),
+            _ => return Ok(false),
+        };
+        let name = if has_header { nested_target(message)? } else { target(message)? };
+        let name = name.trim_start_matches('/');
+        let task = lookup::container(self.store, name)
+            .or_else(|error| lookup::task(self.store, name).map_err(|_| error))?;
+        let service = self.require_task(task)?;
+        if enters {
+            let checked = self.check_task(service, &task.spec);
+            checked.map_err(|denied| denied.within("entering a task of", &service.spec.name))?;
+        }
+        // The last value of a field wins.
+        let id = Target { name: task.id.to_string() };
+        message.extend(match has_header {
+            true => NestedTarget { inner: Some(id) }.encode_to_vec(),
+            false => id.encode_to_vec(),
+        });
+        if method == "ExecContainer"
+            && let Some(exec_stream_request::Part::Header(header)) =
+                v1::ExecStreamRequest::decode(&message[..])?.part
+        {
+            self.check_fields(&header)?;
+        }
+        Ok(true)
+    }
+
+    /// Checks a call that concerns images or builds. Returns `false` for other methods.
+    fn authorize_image_call(
+        &self,
+        method: &str,
+        message: &mut Vec<u8>,
+    ) -> Result<bool, RequestError> {
+        match method {
+            "CheckLogin" => {}
+            "ResolveImage" => self.check_image_use(&target(message)?)?,
+            "PullImage" | "PushImage" | "RemoveImage" => {
+                // A name without a tag would also match the images whose IDs start with it.
+                let name = image_name::with_default_tag(&target(message)?);
+                self.check_tag(&name)?;
+                message.extend(Target { name }.encode_to_vec());
+            }
+            "ReplicateImage" => {
+                let name = target(message)?;
+                self.check_image_use(&name)?;
+                if self.check_tag(&name).is_err() {
+                    message.extend(Target { name: image_name::without_tag(&name) }.encode_to_vec());
+                }
+            }
+            "TagImage" => {
+                let request = v1::TagImageRequest::decode(&message[..])?;
+                self.check_image_use(&request.image)?;
+                self.check_tag(&request.name)?;
+            }
+            "CreateImageIndex" => {
+                let request = v1::CreateImageIndexRequest::decode(&message[..])?;
+                let mut names = request.images.iter().chain([&request.reference]);
+                names.try_for_each(|name| self.check_tag(name))?;
+            }
+            // The handlers of the following streams reject any other first message.
+            "ImportImage" => {
+                if let Some(import_image_request::Part::Header(header)) =
+                    v1::ImportImageRequest::decode(&message[..])?.part
+                    && !header.reference.is_empty()
+                {
+                    self.check_tag(&header.reference)?;
+                }
+            }
+            "Build" => {
+                let mut request = v1::BuildRequest::decode(&message[..])?;
+                if let Some(build_request::Request::Spec(spec)) = &mut request.request {
+                    self.confine_build(spec)?;
+                }
+                *message = request.encode_to_vec();
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Checks a call that concerns volumes or their backups. Returns `false` for other methods.
+    fn authorize_volume_call(&self, method: &str, message: &[u8]) -> Result<bool, RequestError> {
+        match method {
+            // The change set is checked.
+            "StartVolumeImport"
+            | "CancelVolumeOperation"
+            | "ResetVolume"
+            | "RemoveClusterVolume" => {}
+            "ExportVolume" | "RemoveVolume" => self.check_volume(&target(message)?)?,
+            "BackUpVolume" => {
+                let request = v1::BackUpVolumeRequest::decode(message)?;
+                self.check_repository(request.repository.as_ref())?;
+            }
+            "ListVolumeSnapshots" => self.check_backup_source(&Message::decode(message)?)?,
+            "RestoreVolume" => {
+                let request = v1::RestoreVolumeRequest::decode(message)?;
+                self.check_backup_source(&request.source.unwrap_or_default())?;
+            }
+            "ImportVolume" => {
+                let name = v1::VolumeChunk::decode(message)?.operation_id;
+                let status = volume_operation::status(self.store, &name);
+                let status =
+                    status.map_err(|_| LookupError::Missing { kind: "operation", name })?;
+                status.volumes.iter().try_for_each(|volume| self.check_volume(volume))?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn check_backup_source(&self, source: &v1::BackupSource) -> Result<(), Denied> {
+        match lookup::volume(self.store, &source.volume) {
+            Ok(volume) => self.check_volume(&volume.name)?,
+            Err(_) => self.check_volume(source.volume.split('@').next().unwrap_or_default())?,
+        }
+        self.check_repository(source.repository.as_ref())
+    }
+}

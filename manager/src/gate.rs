@@ -1,0 +1,150 @@
+//! Enforces a user's permissions on the manager that receives the call, wherever it is served.
+//!
+//! The rules are in [`shoal_core::access`]. This module applies them to gRPC bodies, ends the calls
+//! of revoked and expired tokens, and records audit events.
+
+mod audit;
+mod body;
+mod subject;
+mod token;
+
+use http::header::CONTENT_LENGTH;
+use http::{Request, Response};
+use shoal_core::access::{Policy, Redaction, RequestError, Visibility};
+use shoal_proto::StatusExt as _;
+use shoal_proto::v1::{ErrorReason, UserRole};
+use shoal_rpc::auth::{User, check_role};
+use shoal_rpc::client::Transport;
+use shoal_rpc::framing;
+use shoal_rpc::method::{Audit, Method};
+use tonic::Status;
+use tonic::body::Body;
+
+use self::audit::AuditLog;
+use self::subject::Subject;
+use crate::api::error::{denied_status, not_found};
+use crate::leader_proxy::{LeaderProxy, MAX_REQUEST};
+use crate::linearizable_read::barrier;
+use crate::raft::Raft;
+
+/// The checkpoint for users' calls on a manager. Clones share their state.
+#[derive(Clone)]
+pub struct Gate {
+    raft: Raft,
+    audit: AuditLog,
+}
+
+impl Gate {
+    pub(crate) fn new(raft: Raft, leader: LeaderProxy) -> Self {
+        Self { raft, audit: AuditLog::new(leader) }
+    }
+
+    /// Serves a call with `next`, within the permissions of `user`.
+    pub async fn serve(
+        &self,
+        user: &User,
+        request: Request<Body>,
+        next: Transport,
+    ) -> Response<Body> {
+        let method = match Method::lookup(request.uri().path()) {
+            Ok(method) => method,
+            Err(status) => return status.into_http(),
+        };
+        let mut subject = Subject::default();
+        let response = tokio::select! {
+            biased;
+            // A token may revoke itself.
+            status = self.token_end(user), if method.name != "RevokeToken" => Err(status),
+            response = self.call(user, method, request, next, &mut subject) => response,
+        };
+        let response = response.unwrap_or_else(Status::into_http);
+        if let Some(status) = Status::from_header_map(response.headers())
+            && status.reason() == ErrorReason::PermissionRequired
+        {
+            self.audit.record_denial(&user.author, method.name, &subject, status.message());
+        }
+        response
+    }
+
+    async fn call(
+        &self,
+        user: &User,
+        method: &Method,
+        request: Request<Body>,
+        next: Transport,
+        subject: &mut Subject,
+    ) -> Result<Response<Body>, Status> {
+        check_role(user, method)?;
+        let (mut head, mut body) = request.into_parts();
+        let is_deployer = user.access.role() == UserRole::Deployer;
+        let is_audited = match method.audit {
+            Audit::Never => false,
+            Audit::Tokens => user.token.is_some(),
+            Audit::Always => true,
+        };
+        let is_read = method.role == UserRole::Viewer;
+        if user.token.is_some() && !is_read {
+            // A manager that is cut off from the leader may have missed a revocation.
+            token::check_current(&barrier(&self.raft).await?, user)?;
+        }
+        let mut visibility = if user.is_admin() { Visibility::Full } else { Visibility::Redacted };
+        if is_audited || (is_deployer && !head.uri.path().starts_with("/grpc.")) {
+            let (mut message, rest) = framing::split_first_message(body, MAX_REQUEST).await?;
+            *subject = Subject::of_call(method, &head.headers, &message);
+            if is_deployer {
+                let store = self.raft.store();
+                let policy = Policy::new(&store, &user.access);
+                let checked = policy.authorize_request(method.name, is_read, &mut message);
+                visibility = checked.map_err(request_status)?;
+            }
+            head.headers.remove(CONTENT_LENGTH);
+            body = framing::prepend_message(&message, rest);
+        }
+        if is_audited {
+            self.audit.record_call(user, method.name, subject)?;
+        }
+        let redaction = match visibility {
+            Visibility::Full => None,
+            Visibility::Redacted => Redaction::of_responses(head.uri.path()),
+        };
+        if user.token.is_some() {
+            body = body::fail_on(body, self.token_end(user));
+        }
+        let response = next.send(Request::from_parts(head, body)).await;
+        let has_messages = !response.headers().contains_key(Status::GRPC_STATUS);
+        Ok(if has_messages {
+            self.guard_response(user, method, redaction, response)
+        } else {
+            response
+        })
+    }
+
+    /// Redacts a response and ends it together with the user's token.
+    fn guard_response(
+        &self,
+        user: &User,
+        method: &Method,
+        redaction: Option<&'static Redaction>,
+        response: Response<Body>,
+    ) -> Response<Body> {
+        if (user.token.is_none() && redaction.is_none()) || method.name == "RevokeToken" {
+            return response;
+        }
+        let (raft, access) = (self.raft.clone(), user.access.clone());
+        let redact = move |message: &[u8]| match redaction {
+            None => Ok(message.to_vec()),
+            Some(rules) => Policy::new(&raft.store(), &access)
+                .redact(rules, message)
+                .map_err(|error| Status::internal(format!("invalid response: {error}"))),
+        };
+        response.map(|body| body::map_messages(body::fail_on(body, self.token_end(user)), redact))
+    }
+}
+
+fn request_status(error: RequestError) -> Status {
+    match error {
+        RequestError::Denied(denied) => denied_status(denied),
+        RequestError::Lookup(error) => not_found(error),
+        RequestError::Decode(_) => Status::invalid_argument(error.to_string()),
+    }
+}

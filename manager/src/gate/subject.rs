@@ -1,0 +1,66 @@
+//! Describes the target of a call for its audit event. Viewers can read events, so a description
+//! contains names but no arguments or other values.
+
+use http::HeaderMap;
+use prost::{DecodeError, Message};
+use shoal_core::access::target::{nested_target, target};
+use shoal_proto::v1::{self, build_request, copy_to_container_request, exec_stream_request};
+use shoal_rpc::client::TARGET_NODE_KEY;
+use shoal_rpc::method::{Method, Route, TargetField};
+
+/// The target of a call.
+#[derive(Debug, Default)]
+pub(super) struct Subject {
+    /// Name of the container, image, volume, service or stack, if known.
+    pub(super) name: String,
+    pub(super) attributes: Vec<(&'static str, String)>,
+}
+
+impl Subject {
+    /// Describes a call by its first request message.
+    pub(super) fn of_call(method: &Method, headers: &HeaderMap, message: &[u8]) -> Self {
+        let mut subject = Self::default();
+        if let Some(node) = headers.get(TARGET_NODE_KEY).and_then(|node| node.to_str().ok()) {
+            subject.attributes.push(("node", node.to_owned()));
+        }
+        // The handler reports a malformed message.
+        let _ = subject.read(method, message);
+        subject
+    }
+
+    fn read(&mut self, method: &Method, message: &[u8]) -> Result<(), DecodeError> {
+        self.name = match (method.route, method.name) {
+            (Route::Container(TargetField::Header), _)
+            | (_, "DeployStack" | "ImportImage" | "CreateContainer") => nested_target(message)?,
+            (Route::Container(_), _)
+            | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
+            | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume") => target(message)?,
+            (_, "TagImage") => v1::TagImageRequest::decode(message)?.name,
+            (_, "Build") => match v1::BuildRequest::decode(message)?.request {
+                Some(build_request::Request::Spec(spec)) => spec.tags.join(","),
+                _ => String::new(),
+            },
+            _ => String::new(),
+        };
+        self.attributes.extend(match method.name {
+            "ExecContainer" => match v1::ExecStreamRequest::decode(message)?.part {
+                Some(exec_stream_request::Part::Header(header)) => {
+                    let binary = header.command.first().and_then(|one| one.split(' ').next());
+                    binary.map(|binary| ("command", binary.to_owned()))
+                }
+                _ => None,
+            },
+            "CopyToContainer" => match v1::CopyToContainerRequest::decode(message)?.part {
+                Some(copy_to_container_request::Part::Header(header)) => {
+                    Some(("path", header.path))
+                }
+                _ => None,
+            },
+            "CopyFromContainer" => {
+                Some(("path", v1::CopyFromContainerRequest::decode(message)?.path))
+            }
+            _ => None,
+        });
+        Ok(())
+    }
+}
