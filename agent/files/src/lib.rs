@@ -4,33 +4,53 @@
 //!
 //! The runtime uses this crate to copy and export container files, and the image store uses it to
 //! create layers. The agent copies volumes with [`mirror`].
+//!
+//! `ctl` uses the parts that are not specific to Linux.
+
+// Other systems leave out the modules that only the agent needs, but not their helpers.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
 
 pub mod archive;
 pub mod atomic;
 pub mod device;
+#[cfg(target_os = "linux")]
 pub mod free_space;
+#[cfg(target_os = "linux")]
 pub mod fsync;
+#[cfg(target_os = "linux")]
 pub mod mirror;
+#[cfg(target_os = "linux")]
 mod mount_table;
 mod pack;
+pub mod platform;
+#[cfg(target_os = "linux")]
 pub mod preexisting_symlinks;
+#[cfg(target_os = "linux")]
 mod remove;
+#[cfg(target_os = "linux")]
 mod resolve;
+#[cfg(any(test, not(target_os = "linux")))]
+mod resolve_portable;
 mod safe_dir;
 pub mod shared_dirs;
 mod sparse;
+#[cfg(target_os = "linux")]
 pub mod symlink_safe_path;
 mod timestamp_reliability;
 pub mod truncate_text;
 mod walk;
+#[cfg(target_os = "linux")]
 pub mod writable_dirs;
 mod xattr;
 
+#[cfg(target_os = "linux")]
 pub use mount_table::{MountEntry, MountTable};
 pub use pack::{Packer, Source, packs_losslessly};
+#[cfg(target_os = "linux")]
 pub use remove::{remove_file, remove_tree};
+#[cfg(target_os = "linux")]
 pub use resolve::{MAX_PATH, resolve};
-pub use safe_dir::{SafeDir, kind, mode, regular, regular_at, split, times};
+pub use safe_dir::{SafeDir, is_planted, kind, mode, regular, regular_at, split, times};
 pub use sparse::{has_holes, next_data};
 pub use timestamp_reliability::has_reliable_ctime;
 pub use walk::{Entry, HardLinks, MemoryBudget, Walk};

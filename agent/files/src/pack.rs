@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use tar::{EntryType, Header};
 
 use crate::device;
+use crate::platform::{fd_path, mode_bits};
 use crate::safe_dir::{SafeDir, kind};
 use crate::sparse::SparseReader;
 use crate::walk::{Entry, HardLinks, Walk};
@@ -297,8 +298,8 @@ pub fn packs_losslessly(root: &SafeDir) -> io::Result<bool> {
             FileType::Socket | FileType::Unknown => return Ok(false),
             kind => matches!(kind, FileType::RegularFile | FileType::Directory),
         };
-        let dir = format!("/proc/self/fd/{}", entry.dir.as_fd().as_raw_fd());
-        if attributes.would_drop_any(&Path::new(&dir).join(&entry.name), is_opened)? {
+        let dir = fd_path(entry.dir.as_fd())?;
+        if attributes.would_drop_any(&dir.join(&entry.name), is_opened)? {
             return Ok(false);
         }
     }
@@ -322,7 +323,7 @@ fn record((key, value): &Record) -> Vec<u8> {
 fn header(metadata: &Stat, entry_type: EntryType) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(entry_type);
-    header.set_mode(metadata.st_mode & 0o7777);
+    header.set_mode(mode_bits(metadata));
     header.set_uid(metadata.st_uid.into());
     header.set_gid(metadata.st_gid.into());
     header.set_mtime(u64::try_from(metadata.st_mtime).unwrap_or(0));

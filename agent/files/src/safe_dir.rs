@@ -8,15 +8,20 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dev, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
-    chownat, linkat, openat, readlinkat, statat,
+    AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, openat, readlinkat, statat,
 };
+#[cfg(target_os = "linux")]
+use rustix::fs::{Dev, Gid, ResolveFlags, Uid, chownat, linkat};
 use rustix::io::Errno;
+
+use crate::platform::{REFERENCE_ONLY, fd_path};
+#[cfg(not(target_os = "linux"))]
+use crate::resolve_portable::open_beneath;
 
 /// An open directory used as the base for race-free file operations.
 #[derive(Debug)]
@@ -51,6 +56,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Returns any error from openat2(2).
+    #[cfg(target_os = "linux")]
     pub fn resolve(
         &self,
         path: &Path,
@@ -66,6 +72,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Returns any error from openat2(2).
+    #[cfg(target_os = "linux")]
     pub fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         self.resolve(path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
     }
@@ -75,6 +82,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Returns any error from openat2(2).
+    #[cfg(target_os = "linux")]
     pub fn open_dir(&self, path: &Path) -> io::Result<Self> {
         self.open(path, OFlags::RDONLY | OFlags::DIRECTORY).map(Self)
     }
@@ -85,8 +93,27 @@ impl SafeDir {
     ///
     /// Fails if `path` contains a symlink, escapes this directory or cannot be opened.
     pub fn open_dir_nofollow(&self, path: &Path) -> io::Result<Self> {
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        self.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY, resolve).map(Self)
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY;
+        #[cfg(target_os = "linux")]
+        let opened = self.resolve(path, flags, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS);
+        #[cfg(not(target_os = "linux"))]
+        let opened = open_beneath(self, path, flags);
+        opened.map(Self)
+    }
+
+    /// Opens a file below this directory for reading. Returns `None` if it is not a regular file.
+    /// Symlinks that stay inside the directory are followed, but only on Linux.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` escapes this directory or cannot be opened.
+    pub fn open_file_beneath(&self, path: &Path) -> io::Result<Option<File>> {
+        #[cfg(target_os = "linux")]
+        let found =
+            self.resolve(path, REFERENCE_ONLY, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+        #[cfg(not(target_os = "linux"))]
+        let found = open_beneath(self, path, REFERENCE_ONLY);
+        reopen_regular(&found?)
     }
 
     /// Returns the metadata of `name` without following a symlink.
@@ -130,7 +157,7 @@ impl SafeDir {
     ///
     /// Fails if the file cannot be opened or /proc is not mounted.
     pub fn open_file_checked(&self, name: &OsStr) -> io::Result<Option<File>> {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let flags = REFERENCE_ONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         reopen_regular(&openat(&self.0, name, flags, Mode::empty())?)
     }
 
@@ -140,6 +167,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Fails if the file cannot be opened or /proc is not mounted.
+    #[cfg(target_os = "linux")]
     pub fn resolve_file_checked(
         &self,
         path: &Path,
@@ -174,6 +202,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Returns any error from openat(2).
+    #[cfg(target_os = "linux")]
     pub fn create_tmpfile(&self) -> io::Result<File> {
         let flags = OFlags::RDWR | OFlags::TMPFILE | OFlags::CLOEXEC;
         Ok(openat(&self.0, c".", flags, Mode::RUSR | Mode::WUSR)?.into())
@@ -184,6 +213,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Fails if `name` exists or the link cannot be created.
+    #[cfg(target_os = "linux")]
     pub fn link_tmpfile(&self, file: &File, name: &OsStr) -> io::Result<()> {
         Ok(linkat(file, c"", &self.0, name, AtFlags::EMPTY_PATH)?)
     }
@@ -195,6 +225,7 @@ impl SafeDir {
     /// # Errors
     ///
     /// Returns [`io::ErrorKind::NotFound`] if the file type or device number has changed.
+    #[cfg(target_os = "linux")]
     pub fn chown_special(
         &self,
         name: &OsStr,
@@ -217,7 +248,7 @@ impl SafeDir {
 ///
 /// Fails if the file cannot be opened or /proc is not mounted.
 pub fn regular_at(path: &Path) -> io::Result<Option<File>> {
-    reopen_regular(&rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
+    reopen_regular(&rustix::fs::open(path, REFERENCE_ONLY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
 /// Reopens an `O_PATH` descriptor for reading through /proc if it refers to a regular file.
@@ -225,14 +256,15 @@ fn reopen_regular(found: &OwnedFd) -> io::Result<Option<File>> {
     if kind(&rustix::fs::fstat(found)?) != FileType::RegularFile {
         return Ok(None);
     }
-    let fd_path = format!("/proc/self/fd/{}", found.as_raw_fd());
+    let fd_path = fd_path(found)?;
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     match rustix::fs::open(&fd_path, flags, Mode::empty()) {
         Ok(file) => Ok(Some(file.into())),
         // The file exists, so ENOENT means that /proc is missing.
-        Err(Errno::NOENT) => {
-            Err(io::Error::other(format!("{fd_path} does not exist; check that /proc is mounted")))
-        }
+        Err(Errno::NOENT) => Err(io::Error::other(format!(
+            "{} does not exist; check that /proc is mounted",
+            fd_path.display()
+        ))),
         Err(error) => Err(error.into()),
     }
 }
@@ -245,6 +277,14 @@ fn reopen_regular(found: &OwnedFd) -> io::Result<Option<File>> {
 pub fn regular(file: OwnedFd) -> io::Result<Option<File>> {
     let is_regular = kind(&rustix::fs::fstat(&file)?) == FileType::RegularFile;
     Ok(is_regular.then(|| file.into()))
+}
+
+/// Returns whether `entry` is in a sticky world-writable directory and is owned by neither the
+/// current user nor the directory's owner (the `fs.protected_symlinks` rule).
+#[must_use]
+pub fn is_planted(entry: &Stat, dir: &Stat) -> bool {
+    let is_public = Mode::from_raw_mode(dir.st_mode).contains(Mode::SVTX | Mode::WOTH);
+    is_public && ![dir.st_uid, rustix::process::geteuid().as_raw()].contains(&entry.st_uid)
 }
 
 /// Extracts the file type from a stat result.
@@ -276,6 +316,7 @@ pub fn split(path: &Path) -> (&Path, &OsStr) {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::fd::AsRawFd;
     use std::os::unix::fs::symlink;
 
     use super::*;

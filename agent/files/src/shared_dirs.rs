@@ -8,6 +8,7 @@ use std::path::Path;
 
 use rustix::fs::fstat;
 
+#[cfg(target_os = "linux")]
 use crate::symlink_safe_path::TracedPath;
 
 /// A `(device, inode)` pair.
@@ -39,11 +40,12 @@ impl SharedDirs {
     /// Returns whether the open directory is in the set.
     #[must_use]
     pub fn contains_fd(&self, dir: impl AsFd) -> bool {
-        fstat(dir).is_ok_and(|stat| self.0.contains(&(stat.st_dev, stat.st_ino)))
+        fstat(dir).is_ok_and(|stat| self.0.contains(&crate::platform::file_id(&stat)))
     }
 
     /// Returns whether the traced path ends at or passes through a directory in the set.
     #[must_use]
+    #[cfg(target_os = "linux")]
     pub fn is_traversed_by(&self, traced: &TracedPath) -> bool {
         traced.dirs().chain([&*traced.resolved]).any(|dir| self.contains(dir))
     }
@@ -54,9 +56,19 @@ impl SharedDirs {
 pub fn is_within(path: &Path, dir: &Path) -> bool {
     let dir = SharedDirs::from_paths([dir]);
     // Use the longest prefix that can be resolved.
-    path.ancestors()
-        .find_map(|part| TracedPath::trace(part).ok())
-        .is_some_and(|traced| dir.is_traversed_by(&traced))
+    #[cfg(target_os = "linux")]
+    let is_inside = |part: &Path| Some(dir.is_traversed_by(&TracedPath::trace(part).ok()?));
+    #[cfg(not(target_os = "linux"))]
+    let is_inside = |part: &Path| {
+        Some(
+            part.canonicalize()
+                .ok()?
+                .ancestors()
+                .chain(part.ancestors())
+                .any(|it| dir.contains(it)),
+        )
+    };
+    path.ancestors().find_map(is_inside).unwrap_or(false)
 }
 
 /// Host system directories, which contain many legitimate symlinks. Write access to any of them

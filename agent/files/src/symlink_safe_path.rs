@@ -9,13 +9,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
-    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, Stat, fstat, fstatfs, mkdirat,
-    openat, readlinkat,
+    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstat, fstatfs, mkdirat, openat,
+    readlinkat,
 };
 use rustix::io::Errno;
 
 use crate::resolve::MAX_LINKS;
-use crate::{kind, resolve};
+use crate::{is_planted, kind, resolve};
 
 /// Mount flag that disables following symlinks (statfs(2)).
 const ST_NOSYMFOLLOW: u64 = 0x2000;
@@ -177,14 +177,6 @@ fn lookup(dir: Option<&OwnedFd>, name: &OsStr) -> io::Result<Lookup> {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     Ok(Lookup::Symlink(OsStr::from_bytes(readlinkat(&found, c"", Vec::new())?.as_bytes()).into()))
-}
-
-/// Returns whether `entry` is in a sticky world-writable directory and is owned by neither the
-/// current user nor the directory's owner (the `fs.protected_symlinks` rule).
-#[must_use]
-pub fn is_planted(entry: &Stat, dir: &Stat) -> bool {
-    let is_public = Mode::from_raw_mode(dir.st_mode).contains(Mode::SVTX | Mode::WOTH);
-    is_public && ![dir.st_uid, rustix::process::geteuid().as_raw()].contains(&entry.st_uid)
 }
 
 #[cfg(test)]

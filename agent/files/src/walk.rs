@@ -11,6 +11,7 @@ use std::rc::Rc;
 use rustix::fs::{Dir, FileType, Stat};
 use rustix::io::Errno;
 
+use crate::platform::file_id;
 use crate::safe_dir::{SafeDir, kind};
 
 /// Maximum bytes of buffered names, excluding the batch that is being read.
@@ -256,7 +257,7 @@ impl HardLinks {
 
     /// Returns the first path recorded for this inode, if any, and counts one more link as visited.
     pub fn find(&mut self, stat: &Stat) -> Option<PathBuf> {
-        let inode = (stat.st_dev, stat.st_ino);
+        let inode = file_id(stat);
         let (path, left) = self.first.get_mut(&inode)?;
         *left = left.saturating_sub(1);
         if *left > 0 {
@@ -278,7 +279,7 @@ impl HardLinks {
         })?;
         #[allow(clippy::unnecessary_cast)] // `st_nlink` is narrower on some platforms
         let left = (stat.st_nlink as u64).saturating_sub(1);
-        self.first.insert((stat.st_dev, stat.st_ino), (path.to_owned(), left));
+        self.first.insert(file_id(stat), (path.to_owned(), left));
         Ok(())
     }
 }

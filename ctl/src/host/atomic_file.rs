@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::Context;
 use rustix::fs::FileType;
 use shoal_files::kind;
+use shoal_files::platform::mode_bits;
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::Streaming;
 
@@ -153,7 +154,7 @@ impl AtomicFile {
         if let Some(found) = found.filter(|_| inherits) {
             // Ignore errors: only root can change the owner.
             let _ = fchown(&file, Some(found.st_uid), Some(found.st_gid));
-            file.set_permissions(Permissions::from_mode(found.st_mode & 0o777))?;
+            file.set_permissions(Permissions::from_mode(mode_bits(found) & 0o777))?;
         }
         Ok(Self { file, path: path.to_owned(), part: Some((part, resolved)) })
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
-use rustix::fs::ResolveFlags;
+use shoal_files::platform::file_id;
 use shoal_files::{SafeDir, split};
 use shoal_proto::v1::build_context::Source as Wire;
 use shoal_proto::v1::{BuildContext, ClientFile};
@@ -84,8 +84,7 @@ impl ContextDir {
 
     /// Returns the effective ignore rules in `.dockerignore` syntax.
     pub(super) fn ignore_rules(&self) -> anyhow::Result<String> {
-        let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-        let own = || match self.dir.resolve_file_checked(".dockerignore".as_ref(), how) {
+        let own = || match self.dir.open_file_beneath(".dockerignore".as_ref()) {
             Ok(file) => read_limited(file.ok_or_else(|| io::Error::other("not a regular file"))?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
             Err(error) => Err(error),
@@ -101,11 +100,11 @@ impl ContextDir {
     }
 
     fn to_proto(&self) -> anyhow::Result<ClientFile> {
-        let found = self.dir.stat()?;
+        let (device, inode) = file_id(&self.dir.stat()?);
         Ok(ClientFile {
             descriptor: u32::try_from(self.dir.as_fd().as_raw_fd())?,
-            device: found.st_dev,
-            inode: found.st_ino,
+            device,
+            inode,
             path: self.path.display().to_string(),
         })
     }

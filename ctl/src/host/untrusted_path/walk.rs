@@ -2,20 +2,21 @@
 //! parent's descriptor so that a concurrent rename cannot redirect the walk. After following a
 //! symlink in an untrusted directory, the walk cannot leave that directory.
 
+#[cfg_attr(not(target_os = "linux"), path = "walk/handle_portable.rs")]
+mod handle;
+
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{
-    CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, Stat, fstat, fstatfs, mkdirat, openat,
-    readlinkat,
-};
+use rustix::fs::{FileType, Mode, Stat, mkdir};
 use rustix::io::Errno;
-use shoal_files::symlink_safe_path::is_planted;
-use shoal_files::{kind, regular_at};
+use shoal_files::platform::file_id;
+use shoal_files::{is_planted, kind, regular_at};
+
+use self::handle::Handle;
 
 /// Maximum number of symlinks followed per path (path_resolution(7)).
 const MAX_SYMLINKS: usize = 40;
@@ -65,10 +66,10 @@ pub(crate) fn is_symlink_escape(error: &io::Error) -> bool {
 #[derive(Debug)]
 pub(crate) struct ResolvedPath {
     /// The parent directory, or the target itself if `name` is `.`.
-    dir: OwnedFd,
+    dir: Handle,
     pub(crate) name: OsString,
-    /// `O_PATH` descriptor and metadata of the target, or `None` if it does not exist.
-    entry: Option<(OwnedFd, Stat)>,
+    /// Handle and metadata of the target, or `None` if it does not exist.
+    entry: Option<(Handle, Stat)>,
     /// Canonical path at the time of resolution.
     pub(crate) real: PathBuf,
     /// Whether the target is inside an untrusted directory.
@@ -87,18 +88,18 @@ impl ResolvedPath {
 
     /// Returns the target's device and inode numbers, or `None` if it does not exist.
     pub(crate) fn identity(&self) -> Option<(u64, u64)> {
-        self.stat().map(identity)
+        self.stat().map(file_id)
     }
 
     /// Returns a `/proc/self/fd` path to the target. It survives renames and is valid while `self`
     /// is alive.
     pub(crate) fn fd_path(&self) -> io::Result<PathBuf> {
-        Ok(proc_fd_path(&self.entry.as_ref().ok_or(Errno::NOENT)?.0))
+        Ok(self.entry.as_ref().ok_or(Errno::NOENT)?.0.path())
     }
 
     /// Returns a `/proc/self/fd` path to the parent directory.
     pub(crate) fn parent(&self) -> PathBuf {
-        proc_fd_path(&self.dir)
+        self.dir.path()
     }
 
     /// Returns the entry's path under the pinned parent, for calls that do not follow a final
@@ -121,7 +122,7 @@ impl ResolvedPath {
 
 /// An open ancestor directory.
 struct Level {
-    dir: OwnedFd,
+    dir: Handle,
     stat: Stat,
     real: PathBuf,
     is_untrusted: bool,
@@ -144,7 +145,7 @@ pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Res
         return Err(Errno::NOENT.into());
     }
     let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: Vec::new(), links: 0 };
-    walk.begin(open_path(CWD, if path.is_absolute() { "/" } else { "." }.as_ref())?)?;
+    walk.begin(Handle::start(if path.is_absolute() { "/" } else { "." })?)?;
     walk.prepend(path);
     let found = loop {
         let name = walk.rest.pop().unwrap_or_else(|| ".".into());
@@ -164,35 +165,30 @@ pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Res
 
 impl Walk<'_> {
     /// Restarts at the given directory and opens all of its accessible ancestors.
-    fn begin(&mut self, dir: OwnedFd) -> io::Result<()> {
+    fn begin(&mut self, dir: Handle) -> io::Result<()> {
         self.levels.clear();
         let mut next = Some(dir);
         while let Some(dir) = next {
-            let real = fs::read_link(proc_fd_path(&dir));
-            let real =
-                real.map_err(|error| io::Error::other(format!("/proc must be mounted: {error}")))?;
+            let real = dir.canonical_path()?;
             let level = self.level(dir, real)?;
-            if self
-                .levels
-                .last()
-                .is_some_and(|below| identity(&below.stat) == identity(&level.stat))
+            if self.levels.last().is_some_and(|below| file_id(&below.stat) == file_id(&level.stat))
             {
                 break;
             }
-            next = open_path(&level.dir, "..".as_ref()).ok();
+            next = level.dir.child("..".as_ref()).ok();
             self.levels.push(level);
         }
         self.levels.reverse();
         // If the top is not our root, it is a container's rootfs or a container may have blocked
         // the ascent. Treat it as untrusted.
         self.levels[0].is_untrusted |=
-            identity(&self.levels[0].stat) != identity(&rustix::fs::stat("/")?);
+            file_id(&self.levels[0].stat) != file_id(&rustix::fs::stat("/")?);
         Ok(())
     }
 
-    fn level(&self, dir: OwnedFd, real: PathBuf) -> io::Result<Level> {
-        let stat = fstat(&dir)?;
-        Ok(Level { is_untrusted: self.rules.is_untrusted(&real, identity(&stat)), dir, stat, real })
+    fn level(&self, dir: Handle, real: PathBuf) -> io::Result<Level> {
+        let stat = dir.stat()?;
+        Ok(Level { is_untrusted: self.rules.is_untrusted(&real, file_id(&stat)), dir, stat, real })
     }
 
     fn current(&self) -> &Level {
@@ -217,19 +213,19 @@ impl Walk<'_> {
                 self.levels.pop();
                 Ok(())
             }
-            _ => self.begin(open_path(&self.current().dir, "..".as_ref())?),
+            _ => self.begin(self.current().dir.child("..".as_ref())?),
         }
     }
 
     /// Resolves one component. Returns `Some` after the last one.
     fn step(&mut self, name: OsString, mode: ResolveMode) -> io::Result<Option<ResolvedPath>> {
         let is_last = self.rest.is_empty();
-        let opened = match open_path(&self.current().dir, &name) {
+        let opened = match self.current().dir.child(&name) {
             Err(Errno::NOENT) if mode == ResolveMode::CreateDirs => self.create_dir(&name)?,
             Err(Errno::NOENT) if is_last => return self.finish(name, None, false).map(Some),
             opened => opened?,
         };
-        let found = fstat(&opened)?;
+        let found = opened.stat()?;
         match kind(&found) {
             FileType::Symlink if !is_last || mode != ResolveMode::NoFollow => {
                 self.follow(name, &opened, &found)
@@ -243,9 +239,9 @@ impl Walk<'_> {
         }
     }
 
-    fn create_dir(&self, name: &OsStr) -> io::Result<OwnedFd> {
-        match mkdirat(&self.current().dir, name, Mode::from_raw_mode(0o777)) {
-            Ok(()) | Err(Errno::EXIST) => Ok(open_path(&self.current().dir, name)?),
+    fn create_dir(&self, name: &OsStr) -> io::Result<Handle> {
+        match mkdir(self.current().dir.path().join(name), Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => Ok(self.current().dir.child(name)?),
             Err(error) => Err(error.into()),
         }
     }
@@ -253,7 +249,7 @@ impl Walk<'_> {
     fn follow(
         &mut self,
         name: OsString,
-        link: &OwnedFd,
+        link: &Handle,
         found: &Stat,
     ) -> io::Result<Option<ResolvedPath>> {
         self.links += 1;
@@ -265,14 +261,16 @@ impl Walk<'_> {
         }
         // Use the innermost untrusted directory, whose writer may have no access to the outer ones.
         self.floor = self.floor.max(self.levels.iter().rposition(|level| level.is_untrusted));
-        if self.floor.is_none() && fstatfs(link)?.f_type == PROC_SUPER_MAGIC {
-            return self.follow_magic_link(name);
+        if self.floor.is_none()
+            && let Some(opened) = link.magic_target(&self.current().dir, &name)?
+        {
+            return self.follow_magic_link(name, opened);
         }
-        let target = readlinkat(link, c"", Vec::new())?;
+        let target = link.read_link()?;
         let mut target = Path::new(OsStr::from_bytes(target.as_bytes()));
         match self.floor {
             _ if target.is_relative() => {}
-            None => self.begin(open_path(CWD, "/".as_ref())?)?,
+            None => self.begin(Handle::start("/")?)?,
             Some(floor) => {
                 target = target
                     .strip_prefix(&self.levels[floor].real)
@@ -284,11 +282,13 @@ impl Walk<'_> {
         Ok(None)
     }
 
-    /// Follows a /proc magic link by opening it, since its text is not a usable path.
-    fn follow_magic_link(&mut self, name: OsString) -> io::Result<Option<ResolvedPath>> {
-        let opened =
-            openat(&self.current().dir, &name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        let found = fstat(&opened)?;
+    /// Continues at `opened`, the target of a /proc magic link.
+    fn follow_magic_link(
+        &mut self,
+        name: OsString,
+        opened: Handle,
+    ) -> io::Result<Option<ResolvedPath>> {
+        let found = opened.stat()?;
         if kind(&found) != FileType::Directory {
             return match self.rest.is_empty() {
                 true => self.finish(name, Some((opened, found)), true).map(Some),
@@ -302,7 +302,7 @@ impl Walk<'_> {
     fn finish(
         &self,
         name: OsString,
-        entry: Option<(OwnedFd, Stat)>,
+        entry: Option<(Handle, Stat)>,
         is_descriptor: bool,
     ) -> io::Result<ResolvedPath> {
         let current = self.current();
@@ -316,26 +316,6 @@ impl Walk<'_> {
             entry,
         })
     }
-}
-
-/// Opens `name` with `O_PATH`, without following a symlink.
-fn open_path(dir: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
-    let open = |flags| {
-        openat(&dir, name, flags | OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
-    };
-    // Try `O_DIRECTORY` first, which is needed to trigger autofs mounts.
-    match open(OFlags::DIRECTORY) {
-        Err(Errno::NOTDIR | Errno::LOOP) => open(OFlags::empty()),
-        opened => opened,
-    }
-}
-
-fn proc_fd_path(file: &OwnedFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
-fn identity(found: &Stat) -> FileId {
-    (found.st_dev, found.st_ino)
 }
 
 /// Creates the error for a path for which [`ResolvedPath::is_planted`] is set.

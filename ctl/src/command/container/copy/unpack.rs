@@ -8,17 +8,17 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::fd::{AsFd, AsRawFd};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timestamps, Uid, fchmod, fchown,
-    fcntl_setfl, fstat, futimens, makedev, mkdirat, mknodat, open, symlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, fchmod, fchown, fcntl_setfl, futimens,
+    mkdirat, open, symlinkat, utimensat,
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
+use shoal_files::platform::{fd_path, mode_from_bits};
 use shoal_files::{SafeDir, split};
 
 use crate::host::atomic_file::{self, TempPath};
@@ -73,9 +73,9 @@ struct Destination {
 }
 
 impl Destination {
-    /// Returns the path through the directory's `/proc/self/fd` entry.
-    fn fd_path(&self) -> PathBuf {
-        Path::new("/proc/self/fd").join(self.dir.as_fd().as_raw_fd().to_string()).join(&self.name)
+    /// Returns the path through the open directory.
+    fn fd_path(&self) -> io::Result<PathBuf> {
+        Ok(fd_path(&self.dir)?.join(&self.name))
     }
 
     /// Creates a directory and returns whether the entry's metadata applies to it. An empty name
@@ -96,13 +96,23 @@ impl Destination {
         }
         // Keep the mode of an existing directory, which may hold private files.
         if is_new || keep_all {
-            fchmod(&created, Mode::from_raw_mode(entry_mode(entry, keep_all)))?;
+            fchmod(&created, mode_from_bits(entry_mode(entry, keep_all)))?;
         }
         Ok(is_new || keep_all)
     }
 
+    #[cfg(not(target_os = "linux"))]
+    fn create_special(&self, _: &Entry, _: bool) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Creates a FIFO or device node. Devices require root.
+    #[cfg(target_os = "linux")]
     fn create_special(&self, entry: &Entry, keep_all: bool) -> io::Result<()> {
+        use std::os::unix::fs::{PermissionsExt as _, chown};
+
+        use rustix::fs::{ResolveFlags, fstat, makedev, mknodat};
+
         let kind = match entry.kind {
             Kind::CharDevice => FileType::CharacterDevice,
             Kind::BlockDevice => FileType::BlockDevice,
@@ -110,7 +120,7 @@ impl Destination {
         };
         let device = makedev(entry.device.0, entry.device.1);
         let mode = entry_mode(entry, keep_all);
-        mknodat(&self.dir, &self.name, kind, Mode::from_raw_mode(mode), device)?;
+        mknodat(&self.dir, &self.name, kind, mode_from_bits(mode), device)?;
         // Restore the bits that the umask cleared. Use `O_PATH`, since a real open could block or
         // have side effects.
         let (name, flags) = (Path::new(&self.name), OFlags::PATH | OFlags::NOFOLLOW);
@@ -119,7 +129,7 @@ impl Destination {
         if (shoal_files::kind(&found), found.st_rdev) != (kind, device) {
             return Err(Errno::NOENT.into());
         }
-        let created = format!("/proc/self/fd/{}", created.as_raw_fd());
+        let created = fd_path(&created)?;
         if keep_all {
             chown(&created, Some(entry.uid), Some(entry.gid))?;
         }
@@ -128,10 +138,13 @@ impl Destination {
 
     /// Creates a symlink, replacing anything except a directory.
     fn create_symlink(&self, entry: &Entry, keep_all: bool, is_named: bool) -> io::Result<()> {
-        let _ = fs::remove_file(self.fd_path());
+        let _ = fs::remove_file(self.fd_path()?);
         symlinkat(entry.target(), &self.dir, &self.name)?;
         if keep_all {
+            #[cfg(target_os = "linux")]
             self.dir.chown_special(&self.name, (FileType::Symlink, 0), owner(entry))?;
+            #[cfg(not(target_os = "linux"))]
+            std::os::unix::fs::lchown(self.fd_path()?, Some(entry.uid), Some(entry.gid))?;
         }
         let mut times = entry.times();
         if is_named {
@@ -147,7 +160,7 @@ impl Destination {
         archive: &mut Archive<impl BufRead>,
         keep_all: bool,
     ) -> io::Result<()> {
-        let part = TempPath::next_to(&self.fd_path());
+        let part = TempPath::next_to(&self.fd_path()?);
         let file =
             fs::File::options().write(true).create_new(true).mode(0o600).open(part.path())?;
         archive.write_file(entry, &file)?;
@@ -156,9 +169,9 @@ impl Destination {
             fchown(&file, Some(uid), Some(gid))?;
         }
         // Set the mode after `fchown`, which clears the setuid bit.
-        fchmod(&file, Mode::from_raw_mode(entry_mode(entry, keep_all)))?;
+        fchmod(&file, mode_from_bits(entry_mode(entry, keep_all)))?;
         futimens(&file, &entry.times())?;
-        part.finish(&self.fd_path())
+        part.finish(&self.fd_path()?)
     }
 }
 
@@ -305,8 +318,8 @@ impl Extractor {
                             entry.target()
                         );
                     }
-                    let _ = fs::remove_file(dest.fd_path());
-                    fs::hard_link(first.fd_path(), dest.fd_path())
+                    let _ = fs::remove_file(dest.fd_path()?);
+                    fs::hard_link(first.fd_path()?, dest.fd_path()?)
                 }
                 Kind::CharDevice | Kind::BlockDevice if !self.keep_all => {
                     dropped.devices.insert(dest.path);
@@ -316,7 +329,7 @@ impl Extractor {
                     bail!("the source is a device in the container; copy it into a directory")
                 }
                 Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => {
-                    let _ = fs::remove_file(dest.fd_path());
+                    let _ = fs::remove_file(dest.fd_path()?);
                     dest.create_special(&entry, self.keep_all)
                 }
             };

@@ -128,7 +128,7 @@ impl Reader {
         let (seconds, nanos) = (found.st_mtime as i64, found.st_mtime_nsec as i32);
         self.entries.push(FileEntry {
             path: name.as_os_str().as_bytes().to_vec(),
-            mode: found.st_mode & 0o7777,
+            mode: shoal_files::platform::mode_bits(found),
             uid: found.st_uid,
             gid: found.st_gid,
             modified_at: Some(Timestamp { seconds, nanos }),

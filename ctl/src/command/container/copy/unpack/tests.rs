@@ -3,6 +3,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use shoal_fuzz::archives;
 use tar::EntryType;
 
+use rustix::fs::{makedev, mknodat};
+
 use super::*;
 
 fn archive(entries: &[(&str, EntryType, u32, &str)]) -> Vec<u8> {
