@@ -139,7 +139,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
             node: node.clone(),
             role: role.clone(),
             usage: usage.clone(),
-            api_calls: metrics::ApiCalls::default(),
+            api_calls: api.metrics(),
             credentials: credentials.clone(),
         });
         tokio::spawn(server::metrics::serve(listener, exporter));

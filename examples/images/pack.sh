@@ -43,7 +43,7 @@ recipe() {
                 usr/share/postgresql usr/share/zoneinfo) ;;
         prometheus)
             packages=(prometheus) owner=65534 directories=(prometheus)
-            files=(usr/bin/prometheus usr/share/{prometheus,javascript,nodejs,fonts-glyphicons}) ;;
+            files=(usr/bin/prom{etheus,tool} usr/share/{prometheus,javascript,nodejs,fonts-glyphicons}) ;;
         python)
             packages=(python3 python3-psycopg2 python3-redis)
             files=(usr/bin/python3* usr/lib/python3* usr/share/zoneinfo) ;;
@@ -73,7 +73,7 @@ closure() {
         known+=("${next[@]}")
         mapfile -t next < <(apt-cache show --no-all-versions "${next[@]}" 2>/dev/null |
             sed -n 's/^\(Pre-\)\?Depends: //p' | tr ',' '\n' | sed 's/^ *\([^ :|]*\).*/\1/' |
-            grep -E '^(lib|zlib1g|fonts-|nginx|python3|redis-|mariadb-client-core|postgresql-(client-)?[0-9])' |
+            grep -E '^(lib|zlib1g|fonts-|nginx|promtool|python3|redis-|mariadb-client-core|postgresql-(client-)?[0-9])' |
             grep -Ev '^libllvm|-perl$' | grep -vxFf <(printf '%s\n' "${known[@]}") | sort -u)
     done
     printf '%s\n' "${known[@]}"

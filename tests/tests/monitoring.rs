@@ -1,1 +1,3 @@
 //! Metrics, alerts and log shipping.
+
+mod metrics;

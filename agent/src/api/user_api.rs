@@ -14,6 +14,7 @@ use tower::Service as _;
 use super::{DetachedCalls, Router};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
+use crate::metrics::ApiCalls;
 
 /// Authorizes, routes and serves users' calls. Clones share state.
 #[derive(Clone)]
@@ -23,6 +24,7 @@ pub(crate) struct UserApi {
     managers: Managers,
     role: RoleHandle,
     node_name: String,
+    metrics: ApiCalls,
 }
 
 impl UserApi {
@@ -33,7 +35,12 @@ impl UserApi {
         node_name: String,
     ) -> Self {
         let calls = TaskTracker::new();
-        Self { router: DetachedCalls::new(router, calls.clone()), calls, managers, role, node_name }
+        Self { router: DetachedCalls::new(router, calls.clone()), calls, managers, role, node_name, metrics: ApiCalls::default() }
+    }
+
+    /// Returns the counters of all calls, including those that were denied.
+    pub(crate) fn metrics(&self) -> ApiCalls {
+        self.metrics.clone()
     }
 
     /// Returns the whole API, in process, with the permissions of `principal`.
@@ -47,10 +54,10 @@ impl UserApi {
         let api = self.clone();
         Transport::from_fn(move |request| {
             let (api, (head, body)) = (api.clone(), request.into_parts());
-            async move {
+            api.metrics().start(head.uri.path()).measure(async move {
                 let user = api.gate().await?.authenticate(&head.headers, &api.node_name).await?;
-                api.serve(Principal::User(user), Request::from_parts(head, body)).await
-            }
+                api.check_and_route(Principal::User(user), Request::from_parts(head, body)).await
+            })
         })
     }
 
@@ -75,6 +82,11 @@ impl UserApi {
         principal: Principal,
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
+        let timer = self.metrics().start(request.uri().path());
+        timer.measure(self.check_and_route(principal, request)).await
+    }
+
+    async fn check_and_route(self, principal: Principal, request: Request<Body>) -> Result<Response<Body>, Status> {
         let user = principal.user().cloned();
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
         let gate = match self.role.running() {

@@ -1,12 +1,15 @@
 //! Counts users' API calls. Labels come from the method table, so clients cannot create series.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::Instant;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use tonic::Code;
+use http::Response;
+use shoal_rpc::method::Method;
+use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::page::Page;
 
@@ -27,16 +30,40 @@ impl Default for ApiCalls {
 }
 
 impl ApiCalls {
-    /// Records a call whose response began after `latency`.
-    pub(crate) fn record(&self, method: &'static str, code: Code, latency: Duration) {
-        let method = ("method", method.to_owned());
-        self.results.get_or_create(&[method.clone(), ("code", format!("{code:?}"))]).inc();
-        self.latencies.get_or_create(&[method]).observe(latency.as_secs_f64());
+    /// Starts timing a call of the gRPC method at `path`.
+    pub(crate) fn start(self, path: &str) -> CallTimer {
+        let method = Method::lookup(path).map_or("unknown", |method| method.name);
+        CallTimer { calls: self, method, started: Instant::now() }
     }
 
     pub(super) fn write(&self, page: &mut Page<'_>) -> fmt::Result {
         page.metric("shoal_api_requests_total", "API calls by users.", &self.results)?;
         let help = "Time until the response to an API call begins.";
         page.metric("shoal_api_request_duration_seconds", help, &self.latencies)
+    }
+}
+
+/// A call that has not been counted yet.
+pub(crate) struct CallTimer {
+    calls: ApiCalls,
+    method: &'static str,
+    started: Instant,
+}
+
+impl CallTimer {
+    /// Waits for the response headers, and counts the call with the status that they carry.
+    pub(crate) async fn measure(
+        self,
+        call: impl Future<Output = Result<Response<Body>, Status>>,
+    ) -> Result<Response<Body>, Status> {
+        let response = call.await;
+        let code = response.as_ref().map_or_else(Status::code, |response| {
+            let status = response.headers().get("grpc-status");
+            status.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()))
+        });
+        let method = ("method", self.method.to_owned());
+        self.calls.results.get_or_create(&[method.clone(), ("code", format!("{code:?}"))]).inc();
+        self.calls.latencies.get_or_create(&[method]).observe(self.started.elapsed().as_secs_f64());
+        response
     }
 }

@@ -1,5 +1,5 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets) and `builds`.
+//! that module for subsets), `metrics` and `builds`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -10,6 +10,7 @@ mod build;
 mod docker;
 mod image;
 mod images;
+mod metrics;
 mod podman;
 mod shoal;
 
@@ -46,6 +47,9 @@ fn main() {
     images::measure(&mut report, &shoal, docker.as_ref());
     if is_selected("builds") {
         build::measure(&mut report, &shoal, docker.as_ref());
+    }
+    if is_selected("metrics") {
+        metrics::measure(&mut report);
     }
     report.print();
 }

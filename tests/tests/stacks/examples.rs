@@ -1,6 +1,6 @@
 //! Deploys the stacks in examples/ unmodified, with real applications, and checks that each starts,
-//! works and cleans up. examples/shop is covered by `workloads`, and examples/hello by
-//! `single_node`.
+//! works and cleans up. examples/shop is covered by `workloads`, examples/hello by `single_node`,
+//! and examples/monitoring by `monitoring`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::MutexGuard;
 
-use serde_json::Value;
 use shoal_tests::traffic_generator::{Client, ClientMode};
 use shoal_tests::{Agent, Output, TestCluster, example, images_missing, serial_guard, skip, until};
 
@@ -185,26 +184,6 @@ fn existing_and_new_replicas_follow_primary() {
     let followers = sql("127.0.0.1", "select count(*) from pg_stat_replication");
     assert_eq!(followers.stdout, "3\n");
     assert_clean_removal(host, "replicas");
-}
-
-#[test]
-fn monitoring_covers_all_nodes_and_requires_auth() {
-    let Some((_turn, file)) = setup("monitoring") else { return };
-    let cluster = cluster(&file);
-    let agent = &cluster.managers[0];
-    deploy_cleanly(agent, &file, &[]);
-    let outside = cluster.switch.host(9);
-    let url = format!("http://{}:9090/api/v1/query?query=node_uname_info", agent.host.address());
-    let query =
-        |credentials: &str| outside.run("curl", &["-sS", "-m", "5", "-u", credentials, &url]);
-    let nodes = || -> BTreeSet<String> {
-        let response: Value = serde_json::from_str(&query("demo:demo")).unwrap_or_default();
-        let found = response["data"]["result"].as_array().into_iter().flatten();
-        found.filter_map(|one| Some(one["metric"]["nodename"].as_str()?.to_owned())).collect()
-    };
-    until("both nodes report metrics", nodes, |nodes| nodes.iter().eq(["m1", "w1"]));
-    assert!(query("demo:wrong").contains("401 Authorization Required"));
-    agent.must(&["stack", "rm", "monitoring"]);
 }
 
 #[test]

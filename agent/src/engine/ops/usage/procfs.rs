@@ -41,11 +41,6 @@ impl HostSample {
     pub(super) fn read(data_dir: &Path) -> Self {
         let (cpus, cpu_seconds) = parse_cpu(&read_lossy("/proc/stat"));
         let (memory_total_bytes, memory_available_bytes) = host_memory();
-        let mut interfaces = parse_interfaces(&read_lossy("/proc/net/dev"));
-        // A host that is itself a container has a virtual eth0.
-        let is_numbered =
-            |name: &str| name.strip_prefix("eth").is_some_and(|n| n.parse::<u8>().is_ok());
-        interfaces.retain(|one| is_numbered(&one.name) || is_physical("net", &one.name));
         let (read_bytes, written_bytes) =
             parse_disks(&read_lossy("/proc/diskstats"), |name| is_physical("block", name));
         let (disk_total_bytes, disk_available_bytes) = statvfs(data_dir).map_or((0, 0), |disk| {
@@ -56,7 +51,7 @@ impl HostSample {
             cpu_seconds,
             memory_total_bytes,
             memory_available_bytes,
-            interfaces,
+            interfaces: external_interfaces(),
             read_bytes,
             written_bytes,
             disk_total_bytes,
@@ -89,6 +84,19 @@ pub(crate) fn process_traffic(pid: u32) -> (u64, u64) {
 pub(super) fn total_traffic(interfaces: &[Interface]) -> (u64, u64) {
     let received = interfaces.iter().map(|one| one.received_bytes).sum();
     (received, interfaces.iter().map(|one| one.sent_bytes).sum())
+}
+
+/// Returns the physical interfaces or, on a host that is itself a container, those with a default
+/// route.
+fn external_interfaces() -> Vec<Interface> {
+    let all = parse_interfaces(&read_lossy("/proc/net/dev")).into_iter();
+    let (physical, mut others): (Vec<_>, Vec<_>) = all.partition(|one| is_physical("net", &one.name));
+    if !physical.is_empty() {
+        return physical;
+    }
+    let routes = read_lossy("/proc/net/route");
+    others.retain(|one| routes.contains(&format!("\n{}\t00000000\t", one.name)));
+    others
 }
 
 fn is_physical(class: &str, name: &str) -> bool {
