@@ -35,7 +35,14 @@ impl UserApi {
         node_name: String,
     ) -> Self {
         let calls = TaskTracker::new();
-        Self { router: DetachedCalls::new(router, calls.clone()), calls, managers, role, node_name, metrics: ApiCalls::default() }
+        Self {
+            router: DetachedCalls::new(router, calls.clone()),
+            calls,
+            managers,
+            role,
+            node_name,
+            metrics: ApiCalls::default(),
+        }
     }
 
     /// Returns the counters of all calls, including those that were denied.
@@ -86,7 +93,11 @@ impl UserApi {
         timer.measure(self.check_and_route(principal, request)).await
     }
 
-    async fn check_and_route(self, principal: Principal, request: Request<Body>) -> Result<Response<Body>, Status> {
+    async fn check_and_route(
+        self,
+        principal: Principal,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status> {
         let user = principal.user().cloned();
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
         let gate = match self.role.running() {

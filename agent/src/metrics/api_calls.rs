@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Instant;
 
+use http::Response;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use http::Response;
 use shoal_rpc::method::Method;
 use tonic::body::Body;
 use tonic::{Code, Status};

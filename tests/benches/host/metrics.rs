@@ -21,7 +21,8 @@ pub(crate) fn measure(report: &mut Report) {
     agent.restart();
     agent.import_busybox();
     // One service per container is the worst case, because the history is per service.
-    let service = |n| format!("  s{n}: {{image: busybox, command: sleep 1000, stop_grace_period: 0s}}\n");
+    let service =
+        |n| format!("  s{n}: {{image: busybox, command: sleep 1000, stop_grace_period: 0s}}\n");
     let services: String = (0..count).map(service).collect();
     let file = agent.file("idle.yml", &format!("services:\n{services}"));
     agent.must(&["stack", "deploy", "-f", &file, "idle", "--timeout", "300s"]);

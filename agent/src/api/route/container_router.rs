@@ -4,7 +4,6 @@
 //! Every container request names its target in field 1 of its first message. Only that field is
 //! decoded.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use http::header::CONTENT_LENGTH;
@@ -48,39 +47,39 @@ pub(crate) struct ContainerRouter {
     credentials: watch::Receiver<Option<Credentials>>,
 }
 
-/// Partial view of a request: its first field, which may be repeated.
+/// Partial view of a request: its first field.
 #[derive(Clone, PartialEq, Message)]
-struct ContainerNames {
-    #[prost(string, repeated, tag = "1")]
-    names: Vec<String>,
+struct ContainerName {
+    #[prost(string, optional, tag = "1")]
+    name: Option<String>,
 }
 
 /// Partial view of the first message of a streaming request.
 #[derive(Clone, PartialEq, Message)]
 struct StreamStart {
     #[prost(message, optional, tag = "1")]
-    header: Option<ContainerNames>,
+    header: Option<ContainerName>,
 }
 
-/// Returns the container names in the target field of `message`.
-fn target_names(field: TargetField, message: &[u8]) -> Result<Vec<String>, prost::DecodeError> {
+/// Returns the container name in the target field of `message`.
+fn target_name(field: TargetField, message: &[u8]) -> Result<Option<String>, prost::DecodeError> {
     Ok(match field {
-        TargetField::Single => ContainerNames::decode(message)?.names,
-        TargetField::Header => StreamStart::decode(message)?.header.unwrap_or_default().names,
+        TargetField::Single => ContainerName::decode(message)?.name,
+        TargetField::Header => StreamStart::decode(message)?.header.unwrap_or_default().name,
     })
 }
 
-/// Returns the message with its container names replaced by `ids`. For singular fields, appending
+/// Returns the message with its container name replaced by `id`. For singular fields, appending
 /// is enough (protobuf, "Last One Wins").
-fn with_targets(
+fn with_target(
     field: TargetField,
     message: &[u8],
-    ids: Vec<String>,
+    id: String,
 ) -> Result<Vec<u8>, prost::DecodeError> {
     let more = match field {
-        TargetField::Single => ContainerNames { names: ids }.encode_to_vec(),
+        TargetField::Single => ContainerName { name: Some(id) }.encode_to_vec(),
         TargetField::Header => {
-            StreamStart { header: Some(ContainerNames { names: ids }) }.encode_to_vec()
+            StreamStart { header: Some(ContainerName { name: Some(id) }) }.encode_to_vec()
         }
     };
     Ok([message, &more].concat())
@@ -114,7 +113,7 @@ impl ContainerRouter {
         }
     }
 
-    /// Routes a call of `method` to the node that runs the containers named in `field`.
+    /// Routes a call of `method` to the node that runs the container named in `field`.
     pub(super) async fn serve(
         self,
         method: &str,
@@ -123,14 +122,17 @@ impl ContainerRouter {
     ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let (message, rest) = split_first_message(body, MAX_FIRST_MESSAGE_LEN).await?;
-        let names = target_names(field, &message);
+        let name = target_name(field, &message);
         let invalid = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
-        let mut names = names.map_err(invalid)?;
+        let name = name.map_err(invalid)?;
         let role = self.role.current().await;
         let found = match &role {
-            Role::Manager(manager) => self.find_all(&manager.store(), &mut names)?,
+            Role::Manager(manager) => match &name {
+                Some(name) => self.find(&manager.store(), name)?,
+                None => None,
+            },
             Role::Worker if method != "WaitContainer" => {
-                self.check_local(&names)?;
+                self.check_local(name.as_slice())?;
                 None
             }
             // A wait request may name a container that was already removed.
@@ -146,7 +148,9 @@ impl ContainerRouter {
             )));
         }
         let message = match &found {
-            Some(_) => with_targets(field, &message, names).map_err(invalid)?,
+            Some(found) => {
+                with_target(field, &message, found.task.id.to_string()).map_err(invalid)?
+            }
             None => message,
         };
         head.headers.remove(CONTENT_LENGTH);
@@ -165,31 +169,6 @@ impl ContainerRouter {
             wait_for_replacement(&manager, &found.task).await;
         }
         Ok(response)
-    }
-
-    /// Replaces task names with IDs and returns the first task, or `None` if no name refers to a
-    /// task. Fails unless all containers are on one node.
-    fn find_all(
-        &self,
-        store: &Store,
-        names: &mut [String],
-    ) -> Result<Option<ResolvedTask>, Status> {
-        let mut first: Option<ResolvedTask> = None;
-        let mut nodes = BTreeSet::new();
-        for name in names {
-            let found = self.find(store, name)?;
-            nodes.insert(found.as_ref().and_then(|found| found.address.clone()));
-            if let Some(found) = found {
-                *name = found.task.id.to_string();
-                first.get_or_insert(found);
-            }
-        }
-        match nodes.len() {
-            0 | 1 => Ok(first),
-            _ => Err(Status::invalid_argument(
-                "these containers are on several nodes; specify containers from one node at a time",
-            )),
-        }
     }
 
     /// Checks that all containers are local, because a worker cannot look up others.
@@ -353,16 +332,16 @@ mod tests {
         let kill =
             KillContainerRequest { container: "web".to_owned(), signal: "HUP".to_owned(), exec: 7 };
         let message = kill.encode_to_vec();
-        assert_eq!(target_names(TargetField::Single, &message).unwrap(), ["web"]);
-        let id = || vec!["id".to_owned()];
-        let rewritten = with_targets(TargetField::Single, &message, id()).unwrap();
+        assert_eq!(target_name(TargetField::Single, &message).unwrap().unwrap(), "web");
+        let id = || "id".to_owned();
+        let rewritten = with_target(TargetField::Single, &message, id()).unwrap();
         let rewritten = KillContainerRequest::decode(&*rewritten).unwrap();
         assert_eq!(rewritten, KillContainerRequest { container: "id".to_owned(), ..kill });
 
         let header = AttachHeader { container: "web".to_owned(), stdin: true, start: true };
         let message = AttachRequest { part: Some(Part::Header(header.clone())) }.encode_to_vec();
-        assert_eq!(target_names(TargetField::Header, &message).unwrap(), ["web"]);
-        let rewritten = with_targets(TargetField::Header, &message, id()).unwrap();
+        assert_eq!(target_name(TargetField::Header, &message).unwrap().unwrap(), "web");
+        let rewritten = with_target(TargetField::Header, &message, id()).unwrap();
         let rewritten = AttachRequest::decode(&*rewritten).unwrap();
         let header = AttachHeader { container: "id".to_owned(), ..header };
         assert_eq!(rewritten.part, Some(Part::Header(header)));

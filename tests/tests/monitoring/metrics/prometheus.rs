@@ -18,7 +18,8 @@ pub(super) fn deploy_example(cluster: &TestCluster) {
 
 /// Lints the leader's metrics, and compares their names with the alert rules and the reference.
 pub(super) fn check_lint(manager: &Agent) {
-    let script = "wget -qO /tmp/page http://manager:9323/metrics && promtool check metrics </tmp/page";
+    let script =
+        "wget -qO /tmp/page http://manager:9323/metrics && promtool check metrics </tmp/page";
     manager.must(&["exec", "monitoring_prometheus", "sh", "-c", script]);
 
     let page = until("a scrape succeeds", || exporter::scrape(manager), |page| !page.is_empty());
@@ -44,7 +45,8 @@ pub(super) fn check_scrapes(cluster: &TestCluster) {
     assert!(request(manager, "demo:wrong", "up").contains("401 Authorization Required"));
 
     let tasks = manager.running("app");
-    let loads = tasks.iter().filter_map(|(_, pid, name)| Some((*pid, name.strip_prefix("app_load.")?)));
+    let loads =
+        tasks.iter().filter_map(|(_, pid, name)| Some((*pid, name.strip_prefix("app_load.")?)));
     assert_eq!(loads.clone().count(), 3);
     for (pid, slot) in loads {
         let reported = |metric: &str| {
@@ -67,7 +69,8 @@ fn request(agent: &Agent, credentials: &str, query: &str) -> String {
 
 /// Returns the `node` label and the value of each series, sorted by node.
 fn query(agent: &Agent, query: &str) -> Vec<(String, f64)> {
-    let response: Value = serde_json::from_str(&request(agent, "demo:demo", query)).unwrap_or_default();
+    let response: Value =
+        serde_json::from_str(&request(agent, "demo:demo", query)).unwrap_or_default();
     let parse = |one: &Value| {
         Some((one["metric"]["node"].as_str()?.to_owned(), one["value"][1].as_str()?.parse().ok()?))
     };

@@ -37,7 +37,9 @@ pub(super) fn check_commands(cluster: &TestCluster) {
 /// Returns the nodes that have containers and the nodes that failed.
 fn list(agent: &Agent, token: &str, node: &str) -> Result<(Vec<String>, Vec<String>), Code> {
     let request = ListContainersRequest { node: node.to_owned(), ..Default::default() };
-    let listed = agent.with_api_client(token, async |mut client| client.containers.list_containers(request).await);
+    let listed = agent.with_api_client(token, async |mut client| {
+        client.containers.list_containers(request).await
+    });
     let listed = listed.map_err(|status| status.code())?.into_inner();
     let mut nodes: Vec<_> = listed.containers.into_iter().map(|one| one.node_name).collect();
     nodes.dedup();
@@ -46,9 +48,13 @@ fn list(agent: &Agent, token: &str, node: &str) -> Result<(Vec<String>, Vec<Stri
 
 pub(super) fn check_listings(manager: &Agent, token: &str) {
     for (node, expected) in [("", &["m1"][..]), ("w2", &["w2"]), ("*", &NODES)] {
-        until("the selected nodes respond", || list(manager, token, node), |listed| {
-            listed.as_ref().is_ok_and(|(nodes, errors)| nodes == expected && errors.is_empty())
-        });
+        until(
+            "the selected nodes respond",
+            || list(manager, token, node),
+            |listed| {
+                listed.as_ref().is_ok_and(|(nodes, errors)| nodes == expected && errors.is_empty())
+            },
+        );
     }
     assert_eq!(list(manager, token, "typo"), Err(Code::NotFound));
     manager.with_api_client(token, async |mut client| {
@@ -76,22 +82,34 @@ pub(super) fn check_route_traffic(cluster: &TestCluster, token: &str) {
             && route.client_errors_per_second > 0.0
             && route.latency_p95_seconds > 0.0
     });
-    exporter::expect(worker, "shoal_ingress_requests_total", r#"service="app_web",code="4xx""#, 1.0);
+    exporter::expect(
+        worker,
+        "shoal_ingress_requests_total",
+        r#"service="app_web",code="4xx""#,
+        1.0,
+    );
     exporter::expect(worker, "shoal_ingress_request_duration_seconds_count", "app.test", 1.0);
 }
 
 /// Returns the history for a node, a stack and a service, each of which may be empty.
-fn history(agent: &Agent, token: &str, names: [&str; 3], hours: u64) -> Result<Vec<UsagePoint>, Code> {
+fn history(
+    agent: &Agent,
+    token: &str,
+    names: [&str; 3],
+    hours: u64,
+) -> Result<Vec<UsagePoint>, Code> {
     let [node, stack, service] = names.map(str::to_owned);
     let range = Some(proto_duration(Duration::from_secs(hours * 3600)));
     let request = GetUsageHistoryRequest { node, stack, service, range };
-    let response = agent.with_api_client(token, async |mut client| client.stats.get_usage_history(request).await);
+    let response = agent
+        .with_api_client(token, async |mut client| client.stats.get_usage_history(request).await);
     Ok(response.map_err(|status| status.code())?.into_inner().points)
 }
 
 /// Waits until the history has a point with the memory of `tasks` tasks, and returns that point.
 fn expect_history(agent: &Agent, token: &str, names: [&str; 3], tasks: f64) -> UsagePoint {
-    let matches = |point: &UsagePoint| (point.usage.unwrap().memory_bytes / LOAD_BYTES).floor() == tasks;
+    let matches =
+        |point: &UsagePoint| (point.usage.unwrap().memory_bytes / LOAD_BYTES).floor() == tasks;
     let points = || history(agent, token, names, 1).unwrap_or_default();
     let points = until("the history has the load", points, |points| points.iter().any(matches));
     points.into_iter().find(matches).unwrap()
@@ -112,9 +130,11 @@ pub(super) fn check_node_failure(cluster: &mut TestCluster, token: &str) {
     let share = ["w2", "", "app_load"];
     let before = expect_history(manager, token, share, 1.0);
     worker.kill("-TERM");
-    until("only w2 is missing", || list(manager, token, "*").unwrap(), |(nodes, errors)| {
-        nodes == &["m1", "w1"] && errors == &["w2"]
-    });
+    until(
+        "only w2 is missing",
+        || list(manager, token, "*").unwrap(),
+        |(nodes, errors)| nodes == &["m1", "w1"] && errors == &["w2"],
+    );
     assert_eq!(list(manager, token, "w2"), Err(Code::Unavailable));
     let output = manager.expect_exit(1, &["node", "stats", "--no-stream"]);
     assert!(output.stdout.contains("m1") && output.stderr.contains("node w2"), "{output:#?}");

@@ -90,7 +90,8 @@ pub(super) fn total_traffic(interfaces: &[Interface]) -> (u64, u64) {
 /// route.
 fn external_interfaces() -> Vec<Interface> {
     let all = parse_interfaces(&read_lossy("/proc/net/dev")).into_iter();
-    let (physical, mut others): (Vec<_>, Vec<_>) = all.partition(|one| is_physical("net", &one.name));
+    let (physical, mut others): (Vec<_>, Vec<_>) =
+        all.partition(|one| is_physical("net", &one.name));
     if !physical.is_empty() {
         return physical;
     }
