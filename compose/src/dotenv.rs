@@ -1,6 +1,7 @@
 //! Parses `.env` files (Compose Specification, "Env_file format"): `NAME=VALUE` lines with quoting
 //! and interpolation. A bare name inherits its value from the environment.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use crate::diagnostic::Diagnostic;
@@ -85,6 +86,21 @@ pub fn parse(
     variables: &mut BTreeMap<String, String>,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<UnsetVariable>, DotenvError> {
+    parse_counted(text, variables, lookup, &Cell::new(0))
+}
+
+/// Adds the size of a variable's value to `copied`.
+fn count(copied: &Cell<usize>, value: Option<String>) -> Option<String> {
+    value.inspect(|value| copied.set(copied.get() + value.len()))
+}
+
+/// Parses like [`parse`], and adds the size in bytes of each variable that it reads to `copied`.
+pub(crate) fn parse_counted(
+    text: &str,
+    variables: &mut BTreeMap<String, String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
+    copied: &Cell<usize>,
+) -> Result<Option<UnsetVariable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = text;
     let mut total = 0;
@@ -100,9 +116,10 @@ pub fn parse(
             return Ok(unset_warning(&references));
         }
         let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
+        if copied.get() > MAX_TOTAL_BYTES { return Err(at(EntryError::TooLarge)); }
         let (name, value) = parse_name(rest).map_err(at)?;
         let Some(value) = value else {
-            variables.extend(lookup(name).map(|value| (name.to_owned(), value)));
+            variables.extend(count(copied, lookup(name)).map(|value| (name.to_owned(), value)));
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         };
@@ -113,7 +130,7 @@ pub fn parse(
         let value = match value {
             ParsedValue::Literal(value) => value,
             ParsedValue::Template(value) => {
-                let known = |name: &str| lookup(name).or_else(|| variables.get(name).cloned());
+                let known = |name: &str| count(copied, lookup(name).or_else(|| variables.get(name).cloned()));
                 let mut unset = Vec::new();
                 let value = substitute(&value, &known, &mut unset).map_err(named)?;
                 unset.sort();
@@ -160,6 +177,7 @@ pub(crate) fn parse_raw(
     text: &str,
     variables: &mut BTreeMap<String, String>,
     lookup: &dyn Fn(&str) -> Option<String>,
+    copied: &Cell<usize>,
 ) -> Result<(), DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (index, line) in text.lines().enumerate() {
@@ -169,8 +187,9 @@ pub(crate) fn parse_raw(
         }
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
-            None => (line, lookup(line)),
+            None => (line, count(copied, lookup(line))),
         };
+if copied.get() > MAX_TOTAL_BYTES { return Err(DotenvError { line: index + 1, source: EntryError::TooLarge }); }
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(DotenvError { line: index + 1, source: EntryError::Name(name.to_owned()) });
         }

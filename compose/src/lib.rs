@@ -19,6 +19,7 @@ mod data_policy;
 mod defaults;
 mod diagnostic;
 pub mod dotenv;
+mod environment;
 mod go_format;
 mod interpolate;
 mod load;
@@ -41,13 +42,14 @@ mod value_error;
 mod variable;
 mod yaml;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use diagnostic::{Diagnostic, Errors};
 pub use load::ReadFile;
 pub use name::normalize_project_name;
-pub use path::is_remote_file;
+pub use path::{clean as clean_path, is_remote_file};
 pub use project::Project;
 pub use stack::{PayloadFile, ProjectPath, ServiceBuild, Stack};
 pub use variable::Variable;
@@ -122,7 +124,11 @@ pub fn load_stack(
     options: &LoadOptions<'_>,
     read: ReadFile<'_>,
 ) -> Result<Stack, Errors> {
-    let mut project = resolve(files, options, read)?;
+    let texts = RefCell::new(BTreeMap::new());
+    let read = |path: &str| {
+        read(path).inspect(|text| drop(texts.borrow_mut().insert(path.to_owned(), text.clone())))
+    };
+    let mut project = resolve(files, options, &read)?;
     let mut log = std::mem::take(&mut project.log);
     if log.is_too_large() {
         return Err(log.finish().err().unwrap_or_default());
@@ -131,7 +137,7 @@ pub fn load_stack(
     let warnings = log.finish()?;
     // Keep the source files so that later diagnostics can show source lines.
     project.log = log;
-    Ok(Stack { spec, files, paths, builds, warnings, project })
+    Ok(Stack { spec, files, paths, builds, warnings, texts: texts.into_inner(), project })
 }
 
 /// Returns the variables that the files reference, whether or not they are set.

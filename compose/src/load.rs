@@ -11,13 +11,12 @@ use std::sync::Arc;
 
 use crate::defaults::apply_scope;
 use crate::diagnostic::Log;
+use crate::environment::{Environment, Variables};
 use crate::merge::{merge, strip_resets};
 use crate::normalize::Reader;
 use crate::spec::TOP_LEVEL;
 use crate::syntax_tree::{Map, Node, Origin, SourceLocation, Tag, Value, weight_of};
 use crate::{SourceFile, interpolate, path, yaml};
-
-pub(crate) type Environment = BTreeMap<String, String>;
 
 /// Callback that reads a file by its absolute path.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
@@ -88,8 +87,8 @@ impl<'a> Loader<'a> {
     }
 
     /// Creates the scope of the root project.
-    pub(crate) fn root_scope(&mut self, dir: &str, environment: Environment) -> Scope {
-        let environment = Arc::new(environment);
+    pub(crate) fn root_scope(&mut self, dir: &str, variables: Variables) -> Scope {
+        let environment = Arc::new(Environment::new(variables));
         self.environments.root = Arc::clone(&environment);
         Scope { dir: dir.to_owned(), environment, env_index: 0, include_chain: Vec::new() }
     }
@@ -109,8 +108,10 @@ impl<'a> Loader<'a> {
     /// Loads the file at `path` and returns its index. On failure, reports an error at `location`
     /// and returns `None`.
     fn open(&mut self, location: SourceLocation, at: &str, path: &str) -> Option<u32> {
-        if let Some(file) = self.file_indexes.get(path) {
-            return Some(*file);
+        if let Some(file) = self.file_indexes.get(path).copied() {
+            // The file is parsed again.
+            self.log.charge(location, weight_of(self.log.source(file).text.len()))?;
+            return Some(file);
         }
         if path::is_remote_file(path) {
             let rule = "is a remote file, which is not supported";
@@ -162,7 +163,7 @@ impl<'a> Loader<'a> {
         let mut reader = Reader {
             log: &mut self.log,
             dir: &scope.dir,
-            home: lookup("HOME"),
+            home: scope.environment.peek("HOME").cloned(),
             path: String::new(),
         };
         reader.read(&TOP_LEVEL, &mut document);

@@ -22,7 +22,8 @@ pub(crate) fn absolute(dir: &str, home: Option<&str>, path: &str) -> Result<Stri
 }
 
 /// Lexically normalizes an absolute path, removing `.`, `..` and `//`.
-pub(crate) fn clean(path: &str) -> String {
+#[must_use]
+pub fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {

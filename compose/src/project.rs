@@ -1,12 +1,14 @@
 //! The merged and fully resolved compose project.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use crate::diagnostic::Log;
 use crate::dotenv::{DotenvError, UnsetVariable};
-use crate::load::{Environment, Environments, ReadFile};
+use crate::environment::{Environment, Variables};
+use crate::load::{Environments, ReadFile};
 use crate::syntax_tree::{Key, Map, Node, Value, weight_of};
 use crate::{defaults, dotenv, path, print, validate};
 
@@ -137,7 +139,7 @@ impl Project {
         let options = options.flat_map(Node::as_list).filter_map(Node::as_text);
         let named = options.filter_map(|option| option.strip_prefix("seccomp"));
         let named = named.filter_map(|rest| rest.strip_prefix(['=', ':']));
-        let home = self.environments.root.get("HOME").map(String::as_str);
+        let home = self.environments.root.peek("HOME").map(String::as_str);
         let read = |file: &str| {
             let path = path::absolute(dir, home, file)?;
             files(&path).map_err(|error| SeccompFileError::Read(Arc::new(error)))
@@ -170,14 +172,14 @@ impl ServiceFileReader<'_> {
     fn load_env_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("env_file") else { return };
-        let own: Environment = entries
+        let own: Variables = entries
             .get("environment")
             .and_then(Node::as_map)
             .into_iter()
             .flatten()
             .filter_map(|(key, value)| Some((key.name.clone(), value.as_text()?.to_owned())))
             .collect();
-        let mut read = Environment::new();
+        let mut read = Variables::new();
         let environment = self.environment;
         let outside = |name: &str| environment.get(name).or_else(|| own.get(name)).cloned();
         for file in files.as_list() {
@@ -188,10 +190,12 @@ impl ServiceFileReader<'_> {
             }
             let path = file.text_of("path");
             let Some(text) = self.read_file("env_file", file, path) else { continue };
+            let copied = Cell::new(0);
             let result = match format {
-                "raw" => dotenv::parse_raw(&text, &mut read, &outside).map(|()| None),
-                _ => dotenv::parse(&text, &mut read, &outside),
+                "raw" => dotenv::parse_raw(&text, &mut read, &outside, &copied).map(|()| None),
+                _ => dotenv::parse_counted(&text, &mut read, &outside, &copied),
             };
+            self.log.charge(file.location, weight_of(copied.get()));
             self.report("env_file", file, path, result);
         }
         insert_missing(service, "environment", read, self.log);
@@ -200,10 +204,12 @@ impl ServiceFileReader<'_> {
     fn load_label_files(&mut self, service: &mut Node) {
         let Some(entries) = service.as_map_mut() else { return };
         let Some(files) = entries.swap_remove("label_file") else { return };
-        let mut read = Environment::new();
+        let mut read = Variables::new();
         for file in files.as_list() {
             let Some(text) = self.read_file("label_file", file, file.as_text()) else { continue };
-            let result = dotenv::parse(&text, &mut read, &|_| None);
+            let copied = Cell::new(0);
+let result = dotenv::parse_counted(&text, &mut read, &|_| None, &copied);
+            self.log.charge(file.location, weight_of(copied.get()));
             self.report("label_file", file, file.as_text(), result);
         }
         insert_missing(service, "labels", read, self.log);
@@ -247,7 +253,7 @@ impl ServiceFileReader<'_> {
 
 /// Adds values read from files to the service's mapping `name`, without overriding existing
 /// entries.
-fn insert_missing(service: &mut Node, name: &str, read: Environment, log: &mut Log) {
+fn insert_missing(service: &mut Node, name: &str, read: Variables, log: &mut Log) {
     let location = service.location;
     let weight = |(name, value): (&String, &String)| 1 + weight_of(name.len() + value.len());
     if read.is_empty() || log.charge(location, read.iter().map(weight).sum()).is_none() {

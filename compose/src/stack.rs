@@ -38,6 +38,8 @@ pub struct Stack {
     pub builds: Vec<ServiceBuild>,
     /// Warnings to show to the user.
     pub warnings: Vec<Diagnostic>,
+    /// The included files, env files and other text files that were read, by absolute path.
+    pub texts: BTreeMap<String, String>,
     /// The source project.
     pub(crate) project: Project,
 }
@@ -46,7 +48,13 @@ impl Stack {
     /// Returns a variable from the project's environment, such as a `COMPOSE_*` setting.
     #[must_use]
     pub fn variable(&self, name: &str) -> Option<&str> {
-        self.project.environments.root.get(name).map(String::as_str)
+        self.project.environments.root.peek(name).map(String::as_str)
+    }
+
+    /// Returns the variables that the files use. Build secrets have empty values.
+    #[must_use]
+    pub fn used_variables(&self) -> BTreeMap<String, String> {
+        self.project.environments.root.used()
     }
 
     /// Returns the path of the first compose file, as specified by the user.
@@ -255,7 +263,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
         volume.backup = backup::read(&names, &services, (&volume.key, &volume.name), log);
     }
     let (payloads, files) =
-        secrets_configs::retain_used(secrets.into_iter().chain(configs), &services, &volumes, log);
+        secrets_configs::retain_used(&project.environments.root, secrets.into_iter().chain(configs), &services, &volumes, log);
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();

@@ -41,6 +41,16 @@ pub enum DeployError {
         /// The managers' reason, with its source location.
         shown: Box<Diagnostic>,
     },
+    /// A project path could not be copied into its volume.
+    #[error("cannot copy {path} to volume {volume}: {reason}; the stack was not changed")]
+    Seed {
+        /// The absolute path.
+        path: String,
+        /// The volume's name.
+        volume: String,
+        /// Description of the failure.
+        reason: String,
+    },
     /// A call to the agent failed.
     #[error(transparent)]
     Rpc(#[from] Status),

@@ -21,6 +21,13 @@ pub enum Event {
         /// The absolute path.
         path: String,
     },
+    /// A project path is being copied into a new volume.
+    Seeding {
+        /// The absolute path.
+        path: String,
+        /// The volume's name.
+        volume: String,
+    },
     /// A node did not report whether the mounts of its tasks have changed.
     MountsUnchecked {
         /// The node's name.
@@ -85,6 +92,12 @@ pub enum MountNotice {
     PinnedToData,
     /// Project paths are copied.
     Copied,
+    /// Writable project paths are stored in volumes, which were filled once.
+    InVolume,
+    /// Large read-only project paths are copied to volumes, which pin their services.
+    CopiedToVolume,
+    /// Project paths stay on the node that first deployed them.
+    KeptOnNode,
     /// Each node has its own directory at a project path.
     PerNode,
     /// Writable project files are copied, so writes do not persist.
@@ -102,6 +115,16 @@ impl MountNotice {
                 f,
                 "Copied to the nodes: {list}; changes need another deploy, unless the mount has \
                  x-shoal-live"
+            ),
+            Self::InVolume => write!(
+                f,
+                "Stored in the cluster: {list}; later local changes are not copied, unless the \
+                 mount is read-only"
+            ),
+            Self::CopiedToVolume => write!(f, "Too large for all nodes, so copied to one: {list}"),
+            Self::KeptOnNode => write!(
+                f,
+                "Using the existing data on its node instead of the local files: {list}"
             ),
             Self::PerNode => write!(f, "Separate on each node, and not copied: {list}"),
             Self::WritableCopy => write!(
@@ -126,6 +149,7 @@ impl fmt::Display for Event {
             Self::PathDeleted { path } => {
                 write!(f, "warning: {path} no longer exists and will be created empty")
             }
+            Self::Seeding { path, volume } => write!(f, "Copying {path} to volume {volume}"),
             Self::MountsUnchecked { node } => write!(
                 f,
                 "warning: cannot check node {node} for replaced or modified mounts; deploy again \

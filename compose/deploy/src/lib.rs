@@ -5,7 +5,9 @@
 //! 2. [`build::plan`] selects the images to build, [`build::run`] builds them in dependency order,
 //!    and [`build::pin`] makes the services use the results.
 //! 3. [`deploy`] distributes mounted project files, resolves image tags to digests and submits the
-//!    stack.
+//!    stack. [`plan`] only reports what that would change.
+//!
+//! [`upload`] takes these steps for a project that arrives through the API.
 //!
 //! Files, variables, credentials and build contexts come only from a [`ProjectSource`], never from
 //! this process's disk or environment. The crate neither prints nor prompts: it emits [`Event`]s
@@ -18,13 +20,15 @@ pub mod pin_images;
 mod project;
 mod project_mounts;
 mod project_source;
+mod stored_source;
 mod submit;
 #[cfg(test)]
 mod tests;
+pub mod upload;
 
 pub use error::DeployError;
 pub use event::{Event, EventSink, MountNotice};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
-pub use project_source::{CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
-pub use submit::{DeployOptions, awaited_services, credentials_to_send, deploy};
+pub use project_source::{ArchiveWriter, CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+pub use submit::{DeployOptions, DeployState, credentials_to_send, deploy, plan};

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    ImageOrigin, PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec,
+    ImageOrigin, PullPolicy, ResolveImageRequest, ResolveImageResponse, ServiceSpec, TaskSpec,
 };
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 
 use crate::{CredentialLookup, Event, EventSink};
+pub(crate) use other_nodes::pull_private;
 
 /// When to resolve an image's tag to a digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +120,19 @@ pub async fn pin(
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) {
+    let private = resolve_digests(client, services, resolve, sends_credentials, credentials, events).await;
+    pull_private(client, &private, credentials, events).await;
+}
+
+/// Pins images like [`pin`], but pulls nothing. Returns the tasks whose images must be pulled.
+pub(crate) async fn resolve_digests(
+    client: &Client,
+    services: Vec<PinTarget<'_>>,
+    resolve: ResolvePolicy,
+    sends_credentials: bool,
+    credentials: CredentialLookup<'_>,
+    events: EventSink<'_>,
+) -> Vec<TaskSpec> {
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for service in &services {
         let Some(name) = service.name_to_resolve(resolve) else { continue };
@@ -141,7 +155,7 @@ pub async fn pin(
             private.extend(service.spec.task.clone());
         }
     }
-    other_nodes::pull_private(client, &private, credentials, events).await;
+    private
 }
 
 /// Resolves image names concurrently. Names that fail are omitted with a warning. Each name maps to
@@ -189,7 +203,7 @@ async fn resolve_all(
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{ContainerSpec, TaskSpec};
+    use shoal_proto::v1::ContainerSpec;
 
     use super::*;
 

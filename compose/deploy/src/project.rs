@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use shoal_compose::{Diagnostic, Errors, PayloadFile, Stack};
 
+use crate::stored_source::{payload_key, relative};
 use crate::{DeployError, ProjectSource, project_mounts};
 
 /// Parses the project's compose files. `name` overrides the project's name.
@@ -23,6 +24,13 @@ pub fn load(source: &impl ProjectSource, name: Option<&str>) -> Result<Stack, De
 pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), DeployError> {
     let mut errors = Errors::default();
     for file in &stack.files {
+        if let Some(deployed) = source.inherited(&file.path)
+            && let Some(payload) = stack.spec.payloads.get_mut(file.payload)
+            && deployed.payload_files.get(&payload_key(payload)) == Some(&relative(&deployed.directory, &file.path))
+        {
+            payload.keep_data = true;
+            continue;
+        }
         match (read_payload(source, stack, file), stack.spec.payloads.get_mut(file.payload)) {
             (Ok(data), Some(payload)) => payload.data = data,
             (Ok(_), None) => {}

@@ -1,10 +1,14 @@
 //! Makes bind-mounted project files available to services.
 //!
 //! A project path exists only on the host that deploys it. It is either mounted there, which pins
-//! its service to that node, or copied into the stack. [`plan`] makes that choice.
+//! its service to that node, or copied into the stack. [`plan`] makes that choice. If that host
+//! is not a node, [`remote`] moves the paths that cannot be copied into volumes.
 
 mod changes;
 mod plan;
+mod remote;
+mod rewrite;
+mod seed;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -17,15 +21,15 @@ use sha2::{Digest, Sha256};
 use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{
-    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree,
-    GetInfoRequest, ListClusterVolumesRequest, Mount, MountType, PayloadKind, PayloadReference,
-    PayloadSpec, ServiceSpec, StackPayload, StackSpec,
-};
+use shoal_proto::v1::{ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree, Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackSpec};
 use shoal_rpc::client::Client;
 
-use crate::{DeployError, Event, EventSink, ProjectSource};
-use plan::Delivery;
+use crate::stored_source::{hex, relative};
+use crate::{DeployError, DeployState, Event, EventSink, ProjectSource, TreeError};
+use changes::MountChanges;
+pub(crate) use changes::list_changes;
+use plan::{Delivery, Location};
+use seed::Seed;
 
 /// Maximum total size in bytes of the project files copied for a stack, bounded by the request size
 /// limit.
@@ -84,16 +88,32 @@ struct LocalNode {
 }
 
 /// The cluster state that decides how project paths are delivered.
-struct Cluster<'a> {
+pub(crate) struct Cluster<'a> {
     /// `None` if the project is not on the agent's host.
     home: Option<LocalNode>,
     is_single_node: bool,
     /// The stack's current services, by full name.
     deployed: &'a BTreeMap<String, ServiceSpec>,
     records: Vec<ClusterVolume>,
+    /// How the previous deploy delivered its paths.
+    previous: &'a [SourceMount],
+    /// Whether to leave the data in a node's checkout behind.
+    relocates: bool,
 }
 
-impl Cluster<'_> {
+impl<'a> Cluster<'a> {
+    pub(crate) fn new(state: &'a DeployState, is_local: bool, relocates: bool) -> Self {
+        let (id, name) = (state.info.node_id.clone(), state.info.node_name.clone());
+        Self {
+            home: is_local.then_some(LocalNode { id, name }),
+            is_single_node: state.info.nodes == 1,
+            deployed: &state.services,
+            records: state.stack.volumes.clone(),
+            previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
+            relocates,
+        }
+    }
+
     /// Returns whether the current tasks of `service` have writable copies at `target`.
     fn has_writable_copy(&self, service: &str, target: &str) -> bool {
         let container = self.deployed.get(service).and_then(container_of);
@@ -102,40 +122,39 @@ impl Cluster<'_> {
     }
 }
 
-/// Copies each project mount into the spec or binds it to this node, and marks the services whose
-/// mount sources were replaced for an update. Returns the notices to show if the deploy is accepted.
-pub(crate) async fn resolve(
-    client: &mut Client,
-    source: &impl ProjectSource,
-    stack: &mut Stack,
-    deployed: &BTreeMap<String, ServiceSpec>,
-    events: EventSink<'_>,
-) -> Result<Vec<Event>, DeployError> {
-    let containers = stack.spec.services.iter().filter_map(|one| container_of(one.spec.as_ref()?));
-    if containers.map(|container| container.mounts.len()).sum::<usize>() == 0 {
-        return Ok(Vec::new());
-    }
-    let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
-    let changes = changes::list(client, &stack.spec.name, deployed, &info.node_id, events).await?;
-    let records = client.list(ListClusterVolumesRequest::default()).await?;
-    let is_local = !info.boot_id.is_empty() && source.boot_id() == Some(info.boot_id);
-    let cluster = Cluster {
-        home: is_local.then_some(LocalNode { id: info.node_id, name: info.node_name }),
-        is_single_node: info.nodes == 1,
-        deployed,
-        records: records,
-    };
-    changes.check_copies(stack, &cluster)?;
-    let mut notices = deliver(source, stack, &cluster)?;
-    notices.extend(changes.force_updates(&mut stack.spec, deployed));
-    for record in deleted_paths(source, stack, &cluster) {
-        let request = ClusterVolumeRequest { volume: record.id.clone() };
-        // If the record remains, the tasks report the missing path and its remedy.
-        if client.control.remove_cluster_volume(request).await.is_ok() {
-            events(Event::PathDeleted { path: record.name.clone() });
+/// The outcome of [`resolve`].
+pub(crate) struct ResolvedMounts {
+    /// The notices to show if the deploy is accepted.
+    pub(crate) notices: Vec<Event>,
+    /// How each path is delivered.
+    pub(crate) delivered: Vec<SourceMount>,
+    /// The volumes to fill before the deploy.
+    pub(crate) seeds: Vec<Seed>,
+    /// See [`deleted_paths`].
+    deleted: Vec<ClusterVolume>,
+}
+
+impl ResolvedMounts {
+    /// Removes the records of the project paths that were deleted.
+    pub(crate) async fn forget_deleted(&self, client: &mut Client, events: EventSink<'_>) {
+        for record in &self.deleted {
+            let request = ClusterVolumeRequest { volume: record.id.clone() };
+            // If the record remains, the tasks report the missing path and its remedy.
+            if client.control.remove_cluster_volume(request).await.is_ok() {
+                events(Event::PathDeleted { path: record.name.clone() });
+            }
         }
     }
-    Ok(notices)
+}
+
+/// Rewrites the project mounts, and marks the services whose mount sources were replaced for an
+/// update.
+pub(crate) fn resolve(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>, changes: &MountChanges) -> Result<ResolvedMounts, DeployError> {
+    changes.check_copies(stack, cluster)?;
+    let mut mounts = deliver(source, stack, cluster)?;
+    mounts.notices.extend(changes.force_updates(&mut stack.spec, cluster.deployed));
+    mounts.deleted = deleted_paths(source, stack, cluster).into_iter().cloned().collect();
+    Ok(mounts)
 }
 
 /// Returns the records of the project paths that were deleted while no service mounted them. As in
@@ -154,29 +173,39 @@ fn deleted_paths<'a>(
     deleted.collect()
 }
 
-/// Rewrites the project mounts as planned, and returns the summary.
-fn deliver(
-    source: &impl ProjectSource,
-    stack: &mut Stack,
-    cluster: &Cluster<'_>,
-) -> Result<Vec<Event>, DeployError> {
-    let plan = plan::plan(source, stack, cluster);
+/// Rewrites the project mounts as planned.
+fn deliver(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>) -> Result<ResolvedMounts, DeployError> {
+    let (mut plan, mut errors) = (plan::plan(source, stack, cluster), Errors::default());
+    let seeds = remote::store_paths(source, stack, cluster, &mut plan).map_err(|errors| DeployError::InvalidProject { errors })?;
     let notices = summary::summarize(&stack.spec, &plan, cluster);
-    let mut errors = Errors::default();
+    let mut delivered = Vec::new();
     for (path, delivery) in plan {
+        let mut record = SourceMount {
+            service: service_of(&stack.spec, &path).map(|one| one.name.clone()).unwrap_or_default(),
+            target: path.target.clone(),
+            path: relative(source.load_options(None).working_dir, &path.path),
+            is_file: source.is_dir(&path.path).is_ok_and(|is_dir| !is_dir),
+            read_only: mount_of(&stack.spec, &path).is_some_and(|mount| mount.read_only),
+            ..SourceMount::default()
+        };
+        let mut files = None;
         match (delivery, &cluster.home) {
-            (Delivery::Copy(tree), _) => replace_mount(&mut stack.spec, &path, &tree),
+            (Delivery::Copy(tree), _) => (record.digest, files) = (tree_digest(&tree), Some(tree)),
             (Delivery::Direct(_), Some(home)) => {
-                let digest = job_input_digest(source, stack, &path);
-                bind_to_node(&mut stack.spec, &path, home, digest);
+                record.digest = job_input_digest(source, stack, &path).unwrap_or_default();
+                (record.host_path, record.node_id) = (path.path.clone(), home.id.clone());
             }
-            (Delivery::Direct(Some(reason)), None) => errors.push(path.diagnostic(format!(
-                "{} {reason}, and it cannot be mounted directly because the agent is on another \
-                 host; use a volume or deploy on a node (only small, read-only paths are copied)",
-                path.path
-            ))),
-            (Delivery::EachNode | Delivery::Direct(None), _) => {}
+            (Delivery::Direct(Some(reason)), None) => errors.push(undeliverable(&path, &reason)),
+            (Delivery::EachNode | Delivery::Direct(None), _) => record.host_path.clone_from(&path.path),
+            (Delivery::Stored(Location::Host { path, node_id }), _) => (record.host_path, record.node_id) = (path, node_id),
+            (Delivery::Stored(Location::Volume { name, subpath } | Location::Snapshot { name, subpath }), _) => (record.volume, record.subpath) = (name, subpath),
+            (Delivery::Inherited(old), _) => {
+                let SourceMount { service, target, read_only, .. } = record;
+                record = SourceMount { service, target, read_only, ..*old };
+            }
         }
+        rewrite::apply(&mut stack.spec, &path, &record, files.as_ref());
+        delivered.push(record);
     }
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidProject { errors });
@@ -187,7 +216,7 @@ fn deliver(
     if size > MAX_TOTAL_BYTES {
         return Err(DeployError::MountsTooLarge { size: size >> 20, max: MAX_TOTAL_BYTES >> 20 });
     }
-    Ok(notices)
+    Ok(ResolvedMounts { notices, delivered, seeds, deleted: Vec::new() })
 }
 
 /// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same
@@ -195,8 +224,7 @@ fn deliver(
 pub fn tree_digest(tree: &FileTree) -> String {
     let mut tree = tree.clone();
     tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
-    let digest = Sha256::digest(tree.encode_to_vec());
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+hex(&Sha256::digest(tree.encode_to_vec()))
 }
 
 /// Returns whether `service` is a job, or another service waits for it to complete.
@@ -223,42 +251,14 @@ fn job_input_digest(
     tree.ok().as_ref().map(tree_digest)
 }
 
-fn container_mut<'a>(spec: &'a mut StackSpec, path: &ProjectPath) -> Option<&'a mut ContainerSpec> {
-    spec.services.get_mut(path.service)?.spec.as_mut()?.task.as_mut()?.container.as_mut()
-}
-
-fn bind_to_node(
-    spec: &mut StackSpec,
-    path: &ProjectPath,
-    home: &LocalNode,
-    digest: Option<String>,
-) {
-    let Some(container) = container_mut(spec, path) else { return };
-    for mount in container.mounts.iter_mut().filter(|mount| is_mount_of(mount, path)) {
-        mount.node_id.clone_from(&home.id);
-    }
-    if let Some(digest) = digest {
-        container.annotations.insert(format!("shoal.mounted:{}", path.target), digest);
-    }
-}
-
-/// Replaces a bind mount with a reference to a copy of `tree`.
-fn replace_mount(spec: &mut StackSpec, path: &ProjectPath, tree: &FileTree) {
-    let writable = mount_of(spec, path).is_some_and(|mount| !mount.read_only);
-    let Some(container) = container_mut(spec, path) else { return };
-    let (key, kind) = (tree_digest(tree), PayloadKind::Files.into());
-    container.mounts.retain(|mount| !is_mount_of(mount, path));
-    container.payloads.push(PayloadReference {
-        kind,
-        payload_id: key.clone(),
-        name: key.clone(),
-        target: path.target.clone(),
-        writable,
-        ..PayloadReference::default()
-    });
-    if !spec.payloads.iter().any(|one| one.key == key) {
-        let payload = PayloadSpec { kind, name: key.clone(), ..PayloadSpec::default() };
-        let data = tree.encode_to_vec();
-        spec.payloads.push(StackPayload { key, spec: Some(payload), external: false, data });
-    }
+/// Explains why a read-only path cannot be deployed from a machine that is not a node.
+fn undeliverable(path: &ProjectPath, reason: &TreeError) -> Diagnostic {
+    path.diagnostic(match reason {
+        TreeError::Missing => format!("{} does not exist; add it or remove the mount", path.path),
+        reason => format!(
+            "{} {reason}, and it cannot be mounted directly because the project is not on a node; \
+             use a volume or deploy on a node",
+            path.path
+        ),
+    })
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::SystemTime;
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_proto::v1::{FileTree, RegistryAuth};
+use shoal_proto::v1::{FileTree, RegistryAuth, StackSource};
 
 use crate::build::{BuildContext, Job};
 
@@ -17,6 +17,9 @@ pub type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Returns the user's credentials for the registry of an image.
 pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryAuth> + Sync);
+
+/// Writes a tar archive. May block.
+pub type ArchiveWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
 /// Provides a project's files, variables, registry credentials and build contexts.
 ///
@@ -61,6 +64,18 @@ pub trait ProjectSource: Sync {
     /// # Errors
     /// Returns the reason why the path cannot be copied to other nodes.
     fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError>;
+
+    /// Prepares to archive the contents of a directory, or a file under its own name. Modification
+    /// times are zero unless `with_times` is set.
+    ///
+    /// # Errors
+    /// Fails if `path` cannot be opened.
+    fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter>;
+
+    /// Returns the source of the deployed stack if this project omits `path` to leave it unchanged.
+    fn inherited(&self, _path: &str) -> Option<&StackSource> {
+        None
+    }
 
     /// Returns a service of `stack` with a writable mount of a directory at, above or below `path`.
     fn writing_service(&self, stack: &Stack, path: &str) -> Option<String>;

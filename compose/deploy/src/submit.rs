@@ -1,18 +1,19 @@
 //! Completes a stack's spec and submits it to the managers.
+//!
+//! A client may be far from its cluster, so independent calls run concurrently. An unchanged stack
+//! takes three round trips: the state, the images and mounts, and the deploy.
 
 use std::collections::BTreeMap;
 
 use shoal_compose::Stack;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{
-    DeployStackRequest, DeployStackResponse, ListServicesRequest, RegistryAuth, Service,
-    ServiceSpec, StackSpec, VolumeReplicas,
-};
+use shoal_proto::v1::{DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse, GetInfoRequest, GetInfoResponse, PlanStackRequest, PlanStackResponse, RegistryAuth, ServiceSpec, StackPlan, StackSpec, TaskSpec, VolumeReplicas};
 use shoal_rpc::client::Client;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
-use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, project_mounts};
+use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
+use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
+use crate::project_mounts::{self, ResolvedMounts};
 
 /// Options for [`deploy`].
 #[derive(Debug, Clone, Copy)]
@@ -28,24 +29,117 @@ pub struct DeployOptions {
     /// Whether to store the user's registry credentials in the cluster, so that nodes can pull
     /// private images.
     pub send_credentials: bool,
+    /// The revision that the stack must be at, or 0 if the stack must not exist.
+    pub expected_revision: Option<u64>,
+}
+
+/// The cluster state that a deploy depends on.
+#[derive(Debug)]
+pub struct DeployState {
+    pub(crate) info: GetInfoResponse,
+    pub(crate) stack: GetDeployStateResponse,
+    /// The stack's current services, by full name.
+    pub(crate) services: BTreeMap<String, ServiceSpec>,
+}
+
+impl DeployState {
+    /// Reads the state for the stack `name`, which need not exist.
+    ///
+    /// # Errors
+    /// Fails if a call to the agent fails.
+    pub async fn fetch(mut client: Client, name: String) -> Result<Self, Status> {
+        let (info, stack) = tokio::join!(
+            client.control.get_info(GetInfoRequest::default()),
+            client.stacks.get_deploy_state(GetDeployStateRequest { stack: name }),
+        );
+        let mut stack = stack?.into_inner();
+        let services = stack.services.drain(..).map(|spec| (spec.name.clone(), spec)).collect();
+        Ok(Self { info: info?.into_inner(), stack, services })
+    }
 }
 
 /// Distributes mounted project files, pins images and submits the stack. Does not wait for the
 /// rollout.
 ///
-/// # Errors Fails if a mounted path cannot be made available, the managers reject the stack, or a
-/// call to the agent fails.
+/// # Errors
+/// Fails if a mounted path cannot be made available, the managers reject the stack, or a call to
+/// the agent fails.
 pub async fn deploy(
     client: &mut Client,
     source: &impl ProjectSource,
     stack: &mut Stack,
+    state: &DeployState,
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
+    let Prepared { request, mounts, private } = prepare(client, source, stack, state, options, events).await?;
+    if !mounts.seeds.is_empty() {
+        // A volume pins its services, so it must be created where the scheduler would put them.
+        let nodes = simulate(client, stack, request.clone()).await?.volume_nodes;
+        for seed in &mounts.seeds {
+            let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
+            seed.import(client, source, stack, node, events).await?;
+        }
+    }
+    mounts.forget_deleted(client, events).await;
+    pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
+    let deployed = client.control.deploy_stack(request).await;
+    let deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
+    mounts.notices.into_iter().for_each(events);
+    Ok(deployed)
+}
+
+/// Reports what [`deploy`] would do, and changes nothing.
+///
+/// # Errors
+/// Fails where the deploy would fail.
+pub async fn plan(
+    client: &mut Client,
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    state: &DeployState,
+    options: DeployOptions,
+    events: EventSink<'_>,
+) -> Result<StackPlan, DeployError> {
+    let Prepared { request, mounts, .. } = prepare(client, source, stack, state, options, events).await?;
+    let planned = simulate(client, stack, request).await?;
+    mounts.notices.into_iter().for_each(events);
+    Ok(planned.plan.unwrap_or_default())
+}
+
+async fn simulate(client: &mut Client, stack: &Stack, request: DeployStackRequest) -> Result<PlanStackResponse, DeployError> {
+    let planned = client.stacks.plan_stack(PlanStackRequest { deploy: Some(request) }).await;
+    Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
+}
+
+/// A complete request, and the changes to make before it is sent.
+struct Prepared {
+    request: DeployStackRequest,
+    mounts: ResolvedMounts,
+    /// Tasks whose images only the user can pull.
+    private: Vec<TaskSpec>,
+}
+
+/// Builds the request without changing the cluster.
+async fn prepare(
+    client: &Client,
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    state: &DeployState,
+    options: DeployOptions,
+    events: EventSink<'_>,
+) -> Result<Prepared, DeployError> {
     let credentials = |image: &str| source.credentials(image);
-    let current = current_services(client, &stack.spec.name).await?;
-    let notices = project_mounts::resolve(client, source, stack, &current, events).await?;
-    pin_images(client, &mut stack.spec, &current, &options, &credentials, events).await;
+    let mut stored = stored_source::capture(source, stack);
+    let targets = pin_targets(&mut stack.spec, state);
+    let (private, changes) = tokio::join!(
+        resolve_digests(client, targets, options.resolve, options.send_credentials, &credentials, events),
+        project_mounts::list_changes(client, state, events),
+    );
+    let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
+    let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
+    let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
+    stored.mounts = std::mem::take(&mut mounts.delivered);
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),
@@ -56,55 +150,16 @@ pub async fn deploy(
         registry_auths,
         relocate_paths: options.relocate_paths,
         volume_replicas: options.volume_replicas.into(),
+        expected_revision: options.expected_revision,
+        source: Some(stored),
     };
-    let deployed = client.control.deploy_stack(request).await;
-    let deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
-    notices.into_iter().for_each(events);
-    Ok(deployed)
+    Ok(Prepared { request, mounts, private })
 }
 
-/// Returns the services whose rollout the caller should wait for: all except orphaned, inactive and
-/// removed services.
-pub fn awaited_services<'a>(
-    stack: &'a Stack,
-    deployed: &'a DeployStackResponse,
-) -> impl Iterator<Item = &'a Service> {
-    deployed.services.iter().filter(|service| {
-        let name = service.spec.as_ref().map(|spec| &spec.name);
-        let is_other =
-            |name| deployed.orphaned_services.contains(name) || stack.spec.inactive.contains(name);
-        !service.removing && !name.is_some_and(is_other)
-    })
-}
-
-/// Returns the specs of the stack's deployed services, by full name.
-async fn current_services(
-    client: &mut Client,
-    stack: &str,
-) -> Result<BTreeMap<String, ServiceSpec>, Status> {
-    let request = ListServicesRequest { stack: stack.to_owned(), ..Default::default() };
-    let services = match client.list(request).await {
-        // The stack does not exist yet.
-        Err(status) if status.code() == Code::NotFound => Vec::new(),
-        listed => listed?,
-    };
-    let specs = services.into_iter().filter_map(|one| one.service?.spec);
-    Ok(specs.map(|spec| (spec.name.clone(), spec)).collect())
-}
-
-async fn pin_images(
-    client: &mut Client,
-    stack: &mut StackSpec,
-    current: &BTreeMap<String, ServiceSpec>,
-    options: &DeployOptions,
-    credentials: CredentialLookup<'_>,
-    events: EventSink<'_>,
-) {
-    let image = |name: &str| DeployedImage::of(current.get(name)?);
+fn pin_targets<'a>(stack: &'a mut StackSpec, state: &DeployState) -> Vec<PinTarget<'a>> {
+    let image = |name: &str| DeployedImage::of(state.services.get(name)?);
     let specs = stack.services.iter_mut().filter_map(|service| service.spec.as_mut());
-    let pinned = specs.map(|spec| PinTarget { current: image(&spec.name), spec });
-    pin(client, pinned.collect(), options.resolve, options.send_credentials, credentials, events)
-        .await;
+    specs.map(|spec| PinTarget { current: image(&spec.name), spec }).collect()
 }
 
 /// Looks up the credentials to store with a service that runs `image`. Emits a warning if there are

@@ -69,6 +69,10 @@ impl ProjectSource for MemoryProject {
         Ok(FileTree::default())
     }
 
+    fn archive(&self, _: &Stack, _: &str, _: bool) -> io::Result<ArchiveWriter> {
+        Ok(Box::new(|_| Ok(())))
+    }
+
     fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {
         None
     }
@@ -110,17 +114,4 @@ fn files_and_variables_come_only_from_the_source() {
     source.files.insert("/etc/passwd", "uploaded");
     read_files(&source, &mut stack).unwrap();
     assert_eq!(stack.spec.payloads[0].data, b"uploaded");
-}
-
-/// Compiles only if a gRPC handler can await the steps.
-fn _steps_are_send(
-    client: &mut shoal_rpc::client::Client,
-    source: &MemoryProject,
-    stack: &mut Stack,
-    options: DeployOptions,
-) -> impl Send {
-    async move {
-        build::plan(client, source, stack, build::BuildPolicy::Always).await?;
-        deploy(client, source, stack, options, &drop).await
-    }
 }

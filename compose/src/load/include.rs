@@ -1,11 +1,13 @@
 //! Resolves `include:`. Each included project is loaded with its own directory and environment.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::merge_included::merge_over_included;
-use super::{Environment, Loader, MAX_DEPTH, Scope};
-use crate::syntax_tree::{Map, Node, Value};
+use super::{Loader, MAX_DEPTH, Scope};
+use crate::environment::{Environment, Variables};
+use crate::syntax_tree::{Map, Node, Value, weight_of};
 use crate::{dotenv, path};
 
 /// Maximum number of included projects. Including the same files with different environments can
@@ -70,6 +72,7 @@ impl Loader<'_> {
             documents.extend(self.documents(file)?);
         }
         let (environment, env_index) = self.extend_environment(own, scope);
+        if env_index != scope.env_index { self.log.charge(entry.location, environment.weight())?; }
         let scope = Scope { dir, environment, env_index, include_chain };
         let mut project = self.project(documents, &scope);
         if let Value::Map(entries) = &mut project.value {
@@ -85,15 +88,14 @@ impl Loader<'_> {
     /// Returns the result and its index.
     fn extend_environment(
         &mut self,
-        mut own: Environment,
+        mut own: Variables,
         scope: &Scope,
     ) -> (Arc<Environment>, usize) {
-        own.retain(|name, _| !scope.environment.contains_key(name));
+        own.retain(|name, _| scope.environment.peek(name).is_none());
         if own.is_empty() {
             return (Arc::clone(&scope.environment), scope.env_index);
         }
-        own.extend(scope.environment.iter().map(|(name, value)| (name.clone(), value.clone())));
-        let own = Arc::new(own);
+let own = Arc::new(scope.environment.with_defaults(own));
         self.environments.included.push(Arc::clone(&own));
         (own, self.environments.included.len())
     }
@@ -105,11 +107,11 @@ impl Loader<'_> {
         files: &[Node],
         dir: &str,
         scope: &Scope,
-    ) -> Option<Environment> {
+    ) -> Option<Variables> {
         let default_file = Node::text(entry.location, format!("{dir}/.env"));
         let is_explicit = !files.is_empty();
         let files = if is_explicit { files } else { std::slice::from_ref(&default_file) };
-        let mut own = Environment::new();
+        let mut own = Variables::new();
         for file in files {
             let path = file.as_text().unwrap_or_default();
             let text = match (self.files)(path) {
@@ -122,7 +124,11 @@ impl Loader<'_> {
                 }
             };
             let outside = |name: &str| scope.environment.get(name).cloned();
-            match dotenv::parse(&text, &mut own, &outside) {
+            self.log.charge(file.location, weight_of(text.len()))?;
+            let copied = Cell::new(0);
+            let parsed = dotenv::parse_counted(&text, &mut own, &outside, &copied);
+            self.log.charge(file.location, weight_of(copied.get()))?;
+            match parsed {
                 Ok(unset) => self.log.warn_unset(path, unset),
                 Err(rule) => {
                     self.log.error(file.location, format!("include.env_file: {path}: {rule}"));

@@ -64,7 +64,7 @@ impl Loader<'_> {
     fn has_conflicting_variable(&self, one: &Node, other: &Node) -> bool {
         let value = |node: &Node| {
             let name = node.text_of("environment")?;
-            Some((name.to_owned(), self.environments.for_node(node).get(name).cloned()))
+            Some((name.to_owned(), self.environments.for_node(node).peek(name).cloned()))
         };
         value(one)
             .zip(value(other))

@@ -7,7 +7,7 @@ use shoal_proto::v1::{PayloadKind, PayloadSpec, StackPayload, StackService, Stac
 
 use crate::Project;
 use crate::diagnostic::{Diagnostic, Log};
-use crate::load::Environment;
+use crate::environment::Environment;
 use crate::mapping_reader::Section;
 use crate::syntax_tree::{Key, Node, SourceLocation, weight_of};
 
@@ -37,6 +37,8 @@ impl PayloadFile {
 pub(super) struct DeclaredPayload {
     payload: StackPayload,
     file: Option<PayloadFile>,
+    /// The variable that holds the data, if any.
+    variable: Option<String>,
     /// The error for an unset source variable, which matters only if the payload is used.
     unset: Option<(SourceLocation, String)>,
 }
@@ -74,6 +76,7 @@ pub(super) fn names(declared: &[DeclaredPayload]) -> BTreeMap<String, String> {
 
 /// Returns the secrets and configs that are used, with the files that hold their data.
 pub(super) fn retain_used(
+    environment: &Environment,
     declared: impl Iterator<Item = DeclaredPayload>,
     services: &[StackService],
     volumes: &[StackVolume],
@@ -94,7 +97,7 @@ pub(super) fn retain_used(
         .map(|name| (PayloadKind::Secret, name))
         .collect();
     let (mut payloads, mut files) = (Vec::new(), Vec::new());
-    for DeclaredPayload { payload, file, unset } in declared {
+    for DeclaredPayload { payload, file, unset, variable } in declared {
         let kind = payload.spec.as_ref().map(PayloadSpec::kind).unwrap_or_default();
         let is_used = used.contains(&(kind, payload.key.as_str()))
             || payload.spec.as_ref().is_some_and(|spec| for_backups.contains(&(kind, &spec.name)));
@@ -104,6 +107,9 @@ pub(super) fn retain_used(
             None => {}
         }
         if is_used {
+            if let Some(name) = variable {
+// Only now does the variable count as used: it may be just a build secret.
+environment.get(&name); }
             files.extend(file.map(|file| PayloadFile { payload: payloads.len(), ..file }));
             payloads.push(payload);
         }
@@ -161,9 +167,10 @@ fn declared(
     ["driver", "driver_opts"].into_iter().for_each(|key| section.reject(key, reason, log));
     let variable = section.entries().find(|(key, _)| *key == "environment");
     let unset = variable.and_then(|(key, node)| {
-        let name = node.as_text().filter(|name| environment.get(*name).is_none())?;
+        let name = node.as_text().filter(|name| environment.peek(name).is_none())?;
         Some((node.location, format!("{}: the variable {name} is not set", section.key_path(key))))
     });
+    let variable = variable.and_then(|(_, node)| node.as_text()).map(str::to_owned);
     let data = data(environment, kind, &mut section, log);
     // Many entries can copy the same variable.
     let data = data.filter(|data| log.charge(section.location(), weight_of(data.len())).is_some());
@@ -182,7 +189,7 @@ fn declared(
         data,
         keep_data: false,
     };
-    DeclaredPayload { payload, file, unset }
+    DeclaredPayload { payload, file, unset, variable }
 }
 
 /// Returns the data from `environment:` or `content:`, if either is set.
@@ -199,7 +206,7 @@ fn data(
         _ => Ok(text.as_bytes().to_vec()),
     };
     let value = section.parsed("environment", log, |name| {
-        limited(environment.get(name).map_or("", String::as_str))
+        limited(environment.peek(name).map_or("", String::as_str))
     });
     let content = section.parsed("content", log, limited);
     value.or(content)

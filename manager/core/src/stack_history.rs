@@ -14,7 +14,7 @@ mod tests;
 use std::sync::Arc;
 
 use prost::Message;
-use shoal_proto::v1::{Author, ComposeProject, ObjectDiff, StackSource, StackSpec};
+use shoal_proto::v1::{Author, ComposeProject, ObjectDiff, StackSource, StackSpec, UpdateState};
 
 pub use plan::plan;
 
@@ -104,18 +104,27 @@ pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
     Some(format!("the compose source is not stored, because it exceeds {limit} MiB"))
 }
 
-/// Records the changes that return a stack to `revision`.
+/// Records the changes that return a stack to `revision`. `after_failure` raises an alert.
 ///
 /// # Errors
 /// Fails like a deploy, for example if another service has taken one of the revision's ports.
 pub fn roll_back(
     store: &Store,
     revision: &StackRevision,
+    after_failure: bool,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
     let spec = snapshot::with_data(store, &revision.snapshot);
     let summary = deploy_stack(store, spec, true, context, changes)?;
+    for name in &summary.updated {
+        let started = changes.service_mut(name).map(|service| &mut service.update);
+        if let Some(update) = started.filter(|update| update.state() == UpdateState::Updating) {
+            update.set_state(UpdateState::RollingBack);
+            update.after_failure = after_failure;
+            update.message = format!("stack rolled back to revision {}", revision.id.number);
+        }
+    }
     // The next deploy must not take services from other compose files for deleted services.
     if let Some(stack) = changes.stack_mut() {
         Arc::make_mut(&mut stack.spec).services.retain(|service| {

@@ -28,7 +28,7 @@ static PLANS: Semaphore = Semaphore::const_new(1);
 /// A change to a whole stack, which can be committed or planned.
 pub(super) enum StackChange {
     Deploy(Box<DeployStackRequest>),
-    Rollback { target: Arc<StackRevision>, expected: u64 },
+    Rollback { target: Arc<StackRevision>, expected: u64, after_failure: bool },
 }
 
 impl StackChange {
@@ -63,9 +63,9 @@ impl StackChange {
     ) -> Result<DeploySummary, Status> {
         match self {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
-            Self::Rollback { target, expected } => {
+            Self::Rollback { target, expected, after_failure } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                let mut summary = stack_history::roll_back(store, target, context, changes)
+                let mut summary = stack_history::roll_back(store, target, *after_failure, context, changes)
                     .map_err(deploy_status)?;
                 let warnings =
                     deploy::check_writers(store, WriterOptions::default(), context, changes);
@@ -185,6 +185,7 @@ impl Api {
         let change = StackChange::Rollback {
             target: Arc::clone(find_revision(&store, stack, number)?),
             expected: request.expected_revision.unwrap_or(stack.revision),
+after_failure: request.after_failure,
         };
         let (plan, deployed) = match request.dry_run {
             true => (self.plan_stack_change(change).await?.plan, None),

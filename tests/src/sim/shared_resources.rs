@@ -78,6 +78,6 @@ pub(super) fn attach_shared(store: &Store, spec: &mut StackSpec, choice: &mut Rn
         key: "key".to_owned(),
         spec: Some(secret),
         external: true,
-        data: Vec::new(),
+        ..StackPayload::default()
     }));
 }

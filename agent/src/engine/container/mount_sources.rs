@@ -267,6 +267,9 @@ impl<'a> MountSources<'a> {
                  specify its target instead",
             ));
         }
+        if mount.create_host_path && !traced.resolved.exists() {
+            traced.create_dirs().map_err(|error| refuse(&format!("cannot be created: {error}")))?;
+        }
         let part =
             part.to_str().ok_or_else(|| refuse("resolves to a path that is not valid UTF-8"))?;
         Ok(spec::subpath_option(part).into_iter().chain([spec::NO_SYMLINKS.to_owned()]).collect())

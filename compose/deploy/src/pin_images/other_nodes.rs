@@ -58,7 +58,7 @@ async fn built_on(client: Client, node: Node, image: String) -> Option<(String, 
 
 /// Makes the connected node pull the pinned images of `tasks` with the user's credentials, for all
 /// platforms in the cluster. The credentials are not stored.
-pub(super) async fn pull_private(
+pub(crate) async fn pull_private(
     client: &Client,
     tasks: &[TaskSpec],
     credentials: CredentialLookup<'_>,

@@ -4,23 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_compose::{Errors, Stack};
-use shoal_proto::v1::{
-    ContainerSpec, ListMountChangesRequest, ListNodesRequest, ListTasksRequest, MountChange,
-    MountType, NodeState, ServiceSpec, StackSpec,
-};
+use shoal_proto::v1::{ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, StackSpec};
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
-use tonic::Status;
 
 use super::{Cluster, container_of, mount_of, runs_to_completion, service_of};
-use crate::{DeployError, Event, EventSink, MountNotice};
+use crate::{DeployError, DeployState, Event, EventSink, MountNotice};
 
 /// How long a deploy waits for a node, which may be blocked on a network file system.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The changes that the nodes have reported.
 #[derive(Default)]
-pub(super) struct MountChanges {
+pub(crate) struct MountChanges {
     replaced_sources: Vec<MountChange>,
     /// Modified copies, each with the name of its node.
     modified_copies: Vec<(String, MountChange)>,
@@ -31,34 +27,18 @@ fn can_change(container: &ContainerSpec) -> bool {
         || container.payloads.iter().any(|used| used.writable)
 }
 
-/// Queries the ready nodes that have tasks of the `deployed` services of `stack`.
-pub(super) async fn list(
-    client: &mut Client,
-    stack: &str,
-    deployed: &BTreeMap<String, ServiceSpec>,
-    local_node: &str,
-    events: EventSink<'_>,
-) -> Result<MountChanges, Status> {
-    let mut changes = MountChanges::default();
-    if !deployed.values().filter_map(container_of).any(can_change) {
-        return Ok(changes);
-    }
-    let request = ListTasksRequest { stack: stack.to_owned(), ..ListTasksRequest::default() };
-    let mut by_node: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for task in client.list(request).await? {
-        if deployed.get(&task.service_name).and_then(container_of).is_some_and(can_change) {
-            by_node.entry(task.node_id).or_default().insert(task.service_name);
+/// Queries the ready nodes that have tasks of the stack.
+pub(crate) async fn list_changes(client: &Client, state: &DeployState, events: EventSink<'_>) -> MountChanges {
+    let (mut changes, mut queries) = (MountChanges::default(), JoinSet::new());
+    for node in &state.stack.nodes {
+        let mut services = node.services.clone();
+        services.retain(|name| state.services.get(name).and_then(container_of).is_some_and(can_change));
+        if services.is_empty() {
+            continue;
         }
-    }
-    let mut queries = JoinSet::new();
-    for node in client.list(ListNodesRequest::default()).await? {
-        let is_ready = node.status.is_some_and(|status| status.state() == NodeState::Ready);
-        let Some(services) = by_node.remove(&node.id).filter(|_| is_ready) else { continue };
-        let request = ListMountChangesRequest { services: services.iter().cloned().collect() };
-        let (client, is_local) = (client.clone(), node.id == local_node);
-        let (id, name) = (node.id, node.spec.unwrap_or_default().name);
+        let request = ListMountChangesRequest { services: services.clone() };
+        let (mut client, name) = (client.for_node(&node.id), node.name.clone());
         let query = tokio::time::timeout(QUERY_TIMEOUT, async move {
-            let mut client = if is_local { client } else { client.for_node(&id) };
             Some(client.volumes.list_mount_changes(request).await.ok()?.into_inner())
         });
         queries.spawn(async move { (name, services, query.await.ok().flatten()) });
@@ -74,7 +54,7 @@ pub(super) async fn list(
         let modified = response.modified_copies.into_iter().filter(is_own);
         changes.modified_copies.extend(modified.map(|change| (node.clone(), change)));
     }
-    Ok(changes)
+    changes
 }
 
 impl MountChanges {

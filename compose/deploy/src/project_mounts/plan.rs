@@ -3,14 +3,13 @@
 //! A copy lets a service run on any node, but it neither keeps nor sees writes. A path is therefore
 //! copied only if no task is expected to write to it.
 
-use std::path::Path;
-
 use shoal_compose::{ProjectPath, Stack};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{ClusterVolume, FileTree, Mount, ServiceSpec, VolumeReplicas};
+use shoal_proto::v1::{ClusterVolume, FileTree, Mount, ServiceSpec, SourceMount, VolumeReplicas};
 
 use super::{Cluster, is_global, mode_of, mount_of, service_of};
+use crate::stored_source::{below, relative};
 use crate::{ProjectSource, TreeError};
 
 /// How a project path reaches a service's tasks.
@@ -21,6 +20,21 @@ pub(super) enum Delivery {
     Direct(Option<TreeError>),
     /// Tasks mount the same path on whichever node they run.
     EachNode,
+    /// Tasks mount files that the cluster holds, instead of the path itself.
+    Stored(Location),
+    /// The project omits the path, so tasks keep what they have.
+    Inherited(Box<SourceMount>),
+}
+
+/// Where the cluster holds a project path.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Location {
+    /// In a volume that services write to.
+    Volume { name: String, subpath: String },
+    /// In a volume that is named after its read-only contents.
+    Snapshot { name: String, subpath: String },
+    /// In the checkout on a node. The node ID is empty if every node has its own.
+    Host { path: String, node_id: String },
 }
 
 /// One service's mount of a project path.
@@ -47,13 +61,16 @@ pub(super) fn plan(
     let writers = mounts.iter().filter(|(reason, one)| reason.is_some() && !one.mount.read_only);
     // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
     let writer_of = |path: &str| {
-        let inner = writers.clone().find(|(_, one)| Path::new(&one.path.path).starts_with(path));
-        let inner = inner.map(|(_, one)| one.service.name.clone());
-        let name = inner.or_else(|| source.writing_service(stack, path))?;
+        let overlaps = |other: &str| below(path, other).or(below(other, path)).is_some();
+let writer = writers.clone().find(|(_, one)| overlaps(&one.path.path));
+        let writer = writer.map(|(_, one)| one.service.name.clone());
+        let name = writer.or_else(|| source.writing_service(stack, path))?;
         Some(TreeError::WrittenByService { name })
     };
     let deliveries = mounts.iter().map(|(reason, one)| {
-        let delivery = if one.is_on_each_node() {
+        let delivery = if let Some(deployed) = one.inherited(source) {
+Delivery::Inherited(Box::new(deployed.clone()))
+} else if one.is_on_each_node() {
             Delivery::EachNode
         } else if cluster.is_single_node && cluster.home.is_some() {
             Delivery::Direct(None)
@@ -70,6 +87,19 @@ pub(super) fn plan(
 }
 
 impl ProjectMount<'_> {
+    /// Returns how the path was last delivered, if the project omits it and that suits this mount.
+    fn inherited<'s>(&self, source: &'s impl ProjectSource) -> Option<&'s SourceMount> {
+        let deployed = source.inherited(&self.path.path)?;
+        let path = relative(&deployed.directory, &self.path.path);
+        let is_same = |old: &SourceMount| old.service == self.service.name && old.target == self.path.target;
+        let suitable = deployed.mounts.iter().filter(|old| {
+            let is_copy = old.host_path.is_empty() && old.volume.is_empty();
+            let is_writable = !old.host_path.is_empty() || !old.read_only && (!is_copy || is_same(old));
+            old.path == path && (self.mount.read_only || is_writable)
+        });
+        suitable.max_by_key(|old| is_same(old))
+    }
+
     fn is_on_each_node(&self) -> bool {
         let is_data_dir = !self.mount.read_only && self.is_dir != Some(false) && !self.path.live;
         let is_separate = self.mount.replicas() == VolumeReplicas::Separate;

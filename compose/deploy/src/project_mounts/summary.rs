@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_compose::ProjectPath;
 use shoal_proto::v1::{MountType, StackSpec};
 
-use super::plan::Delivery;
+use super::plan::{Delivery, Location};
 use super::{Cluster, container_of, is_global, is_mount_of, mount_of, service_of};
 use crate::{Event, MountNotice};
 
@@ -36,7 +36,15 @@ pub(super) fn summarize(
             (Delivery::EachNode, _) if !mount.shared_storage && !cluster.is_single_node => {
                 add(MountNotice::PerNode, source, &service.name);
             }
-            (Delivery::Direct(_) | Delivery::EachNode, _) => {}
+            (Delivery::Stored(location), _) => {
+                let (notice, place) = match location {
+                    Location::Volume { name, .. } => (MountNotice::InVolume, format!("volume {name}")),
+                    Location::Snapshot { name, .. } => (MountNotice::CopiedToVolume, format!("volume {name}")),
+                    Location::Host { path, .. } => (MountNotice::KeptOnNode, path.clone()),
+                };
+                add(notice, format!("{source} is {place}"), &service.name);
+            }
+            (Delivery::Direct(_) | Delivery::EachNode | Delivery::Inherited(_), _) => {}
         }
     }
     for (index, service) in spec.services.iter().enumerate().filter(|_| !cluster.is_single_node) {

@@ -1,6 +1,6 @@
 //! Tests of the choice between mounting and copying project paths.
 
-use shoal_proto::v1::VolumeUser;
+use shoal_proto::v1::{VolumeState, VolumeUser};
 
 use super::*;
 use crate::tests::MemoryProject;
@@ -9,7 +9,7 @@ static NO_SERVICES: BTreeMap<String, ServiceSpec> = BTreeMap::new();
 
 fn cluster() -> Cluster<'static> {
     let home = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
-    Cluster { home, is_single_node: false, deployed: &NO_SERVICES, records: Vec::new() }
+    Cluster { home, is_single_node: false, deployed: &NO_SERVICES, records: Vec::new(), previous: &[], relocates: false }
 }
 
 /// Delivers a stack with one service per `(deploy settings, mounts)`.
@@ -24,7 +24,7 @@ fn run(
     let mut source = MemoryProject::new(&text);
     source.files.extend([("/shop/dir/file", ""), ("/shop/file", ""), ("/shop/db", "modified")]);
     let mut stack = crate::load(&source, None).unwrap();
-    let notices = deliver(&source, &mut stack, cluster)?;
+    let notices = deliver(&source, &mut stack, cluster)?.notices;
     Ok((stack.spec.services.into_iter().filter_map(|one| one.spec).collect(), notices))
 }
 
@@ -83,11 +83,41 @@ fn modified_file_never_becomes_a_copy() {
     assert_eq!(outcomes(&cluster, &services), ["pinned", "copied"]);
 }
 
+/// Returns `SOURCE:SUBPATH` of each service's mount.
+fn sources(cluster: &Cluster<'_>, mounts: &[&str]) -> Vec<String> {
+    let services: Vec<_> = mounts.iter().map(|mount| ("", *mount)).collect();
+    let specs = run(cluster, &services).unwrap().0;
+    let mounts = specs.iter().filter_map(container_of).flat_map(|container| &container.mounts);
+    mounts.map(|mount| format!("{}:{}", mount.source, mount.subpath)).collect()
+}
+
 #[test]
-fn writable_file_cannot_be_deployed_from_another_host() {
+fn writable_paths_from_another_host_become_volumes() {
     let remote = Cluster { home: None, ..cluster() };
-    assert!(run(&remote, &[("", "./file:/f")]).is_err());
+    assert_eq!(
+        sources(&remote, &["./file:/f", "./dir/file:/f:ro", "./dir:/d"]),
+        ["shop_project-file:file", "shop_project-dir:file", "shop_project-dir:"]
+    );
     assert_eq!(outcomes(&remote, &[("", "./file:/f:ro")]), ["copied"]);
+}
+
+#[test]
+fn existing_data_is_used_wherever_the_project_is_deployed_from() {
+    let (service, target) = ("shop_s0".to_owned(), "/d".to_owned());
+    let record = |name: &str| ClusterVolume {
+        name: name.to_owned(),
+        state: VolumeState::Ready.into(),
+        users: vec![VolumeUser { service: service.clone(), target: target.clone(), former: true, slots: Vec::new() }],
+        ..ClusterVolume::default()
+    };
+    let remote = Cluster { home: None, records: vec![record("/srv/shop/dir")], ..cluster() };
+    assert_eq!(sources(&remote, &["./dir:/d", "./dir/file:/f"]), ["/srv/shop/dir:", "/srv/shop/dir/file:"]);
+    assert_eq!(sources(&remote, &["./dir:/moved"]), ["/srv/shop/dir:"]);
+    assert!(run(&remote, &[("", "./dir:/d"), ("", ".:/all")]).is_err(), "must not hide ./dir");
+    assert_eq!(sources(&Cluster { relocates: true, ..remote }, &["./dir:/d"]), ["shop_project-dir:"]);
+
+    let local = Cluster { records: vec![record("shop_project-dir")], ..cluster() };
+    assert_eq!(sources(&local, &["./dir/file:/f"]), ["shop_project-dir:file"]);
 }
 
 #[test]

@@ -1,0 +1,231 @@
+//! Stores project paths in the cluster when the project is not on a node.
+//!
+//! A writable path becomes a volume that is filled once. Data that exists always wins over the
+//! local files: a path keeps its volume even if a node deploys it later, and keeps its directory on
+//! a node even if another machine deploys it later.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+use shoal_compose::{Errors, ProjectPath, Stack};
+use shoal_proto::v1::{ClusterVolume, SourceMount, VolumeState};
+
+use super::plan::{Delivery, Location};
+use super::{Cluster, Seed, is_global, mount_of, service_of};
+use crate::stored_source::{absolute, below, hex, relative};
+use crate::{ProjectSource, TreeError};
+
+/// Maximum length of the part of a volume name that repeats the path.
+const MAX_SLUG_LEN: usize = 40;
+
+/// Changes the deliveries of the paths that the cluster holds or must hold. Returns the volumes to
+/// fill.
+pub(super) fn store_paths(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    cluster: &Cluster<'_>,
+    plan: &mut [(ProjectPath, Delivery)],
+) -> Result<Vec<Seed>, Errors> {
+    let written = plan.iter().filter(|(path, delivery)| {
+        let mount = mount_of(&stack.spec, path);
+        mount.is_some_and(|mount| !mount.read_only && !mount.shared_storage)
+            && !matches!(delivery, Delivery::Copy(_))
+    });
+    let written: Vec<ProjectPath> = written.map(|(path, _)| path.clone()).collect();
+    let finder = Finder { source, stack, cluster, dir: source.load_options(None).working_dir };
+    let existing = finder.existing_data(&written);
+    let mut seeds: Vec<Seed> = Vec::new();
+    for (path, delivery) in plan {
+        let is_shared = mount_of(&stack.spec, path).is_some_and(|mount| mount.shared_storage);
+        if is_shared || !matches!(delivery, Delivery::Direct(_) | Delivery::EachNode) {
+            continue;
+        }
+        let roots = written.iter().filter(|root| below(&root.path, &path.path).is_some());
+        let root = roots.map(|root| root.path.as_str()).min_by_key(|root| root.len());
+        let is_per_node = matches!(delivery, Delivery::EachNode);
+        let (location, seed) = match (root, nearest(&existing, &path.path)) {
+            (Some(_), Some(Location::Host { path, .. })) if is_per_node => {
+                (Location::Host { path, node_id: String::new() }, None)
+            }
+            (Some(_), Some(location)) => (location, None),
+            _ if cluster.home.is_some() => continue,
+            (Some(root), None) => {
+                check_not_hidden(path, &existing)?;
+                let seed = Seed { volume: finder.volume_name(root), path: root.to_owned() };
+                let rest = below(root, &path.path).unwrap_or_default();
+                let location = finder.volume(seed.volume.clone(), root).join(rest);
+                (location, (!is_per_node && source.is_dir(root).is_ok()).then_some(seed))
+            }
+            _ if matches!(delivery, Delivery::Direct(Some(TreeError::TooLarge)))
+                && !service_of(&stack.spec, path).is_some_and(is_global) =>
+            {
+                let snapshot = finder.snapshot(&path.path);
+                snapshot.map_err(|error| path.diagnostic(format!("cannot read {}: {error}", path.path)))?
+            }
+            _ => continue,
+        };
+        seeds.extend(seed.filter(|seed| !seeds.contains(seed)));
+        *delivery = Delivery::Stored(location);
+    }
+    Ok(seeds)
+}
+
+/// Returns the location of `path` within the innermost path that has data.
+fn nearest(existing: &[(String, Location)], path: &str) -> Option<Location> {
+    let outer = existing.iter().filter_map(|(root, location)| Some((below(root, path)?, location)));
+    outer.min_by_key(|(rest, _)| rest.len()).map(|(rest, location)| location.clone().join(rest))
+}
+
+/// Fails if a new volume for `path` would lack the data that is stored for a path inside it.
+fn check_not_hidden(path: &ProjectPath, existing: &[(String, Location)]) -> Result<(), Errors> {
+    let Some((inner, _)) = existing.iter().find(|(inner, _)| below(&path.path, inner).is_some()) else {
+        return Ok(());
+    };
+    Err(Errors::from(path.diagnostic(format!(
+        "a new volume for {} would hide the data that the cluster has for {inner}; mount the \
+         subdirectories separately",
+        path.path
+    ))))
+}
+
+impl Location {
+    fn join(mut self, rest: &str) -> Self {
+        let (Self::Volume { subpath: path, .. } | Self::Snapshot { subpath: path, .. } | Self::Host { path, .. }) = &mut self;
+        if !path.is_empty() && !rest.is_empty() {
+            path.push('/');
+        }
+        path.push_str(rest);
+        self
+    }
+}
+
+/// Returns whether a record stands for data. A failed import leaves a new record without users.
+fn is_in_use(record: &ClusterVolume) -> bool {
+    match record.state() {
+        VolumeState::Removed => false,
+        VolumeState::New => record.users.iter().any(|user| !user.former),
+        _ => true,
+    }
+}
+
+struct Finder<'a, S> {
+    source: &'a S,
+    stack: &'a Stack,
+    cluster: &'a Cluster<'a>,
+    /// The project directory.
+    dir: &'a str,
+}
+
+impl<S: ProjectSource> Finder<'_, S> {
+    /// Returns the project paths for which the cluster has data, the most reliable match first.
+    fn existing_data(&self, written: &[ProjectPath]) -> Vec<(String, Location)> {
+        let mut found = Vec::new();
+        let ancestors = written.iter().flat_map(|path| Path::new(&path.path).ancestors());
+        for root in ancestors.filter_map(Path::to_str) {
+            let name = self.volume_name(root);
+            if self.has_volume(&name) {
+                found.push((root.to_owned(), self.volume(name, root)));
+            }
+        }
+        let previous = self.cluster.previous.iter().filter(|old| !old.read_only);
+        found.extend(previous.filter_map(|old| Some((absolute(self.dir, &old.path), self.location_of(old)?))));
+        found.extend(written.iter().filter_map(|path| Some((path.path.clone(), self.by_user(path)?))));
+        // A node mounts its own checkout, and the managers check that this leaves no data behind.
+        if self.cluster.home.is_some() || self.cluster.relocates {
+            found.retain(|(_, location)| !matches!(location, Location::Host { .. }));
+        }
+        found
+    }
+
+    fn location_of(&self, old: &SourceMount) -> Option<Location> {
+        let SourceMount { host_path: path, node_id, volume: name, subpath, .. } = old.clone();
+        match path.is_empty() {
+            true => self.has_volume(&name).then_some(Location::Volume { name, subpath }),
+            false => Some(Location::Host { path, node_id }),
+        }
+    }
+
+    /// Finds data by the service that mounted it. This covers removed stacks, and paths outside the
+    /// project directory, which differ between machines.
+    fn by_user(&self, path: &ProjectPath) -> Option<Location> {
+        let service = &service_of(&self.stack.spec, path)?.name;
+        let is_outside = below(self.dir, &path.path).is_none();
+        let mut previous = self.cluster.previous.iter().filter(|old| !old.read_only);
+        if let Some(old) = previous.find(|old| old.service == *service && old.target == path.target) {
+            // Within the project directory, another path is a deliberate change.
+            return self.location_of(old).filter(|_| is_outside || old.path.starts_with('/'));
+        }
+        let prefix = format!("{}_", self.stack.spec.name);
+        let suffix = format!("/{}", relative(self.dir, &path.path));
+        let candidates = self.cluster.records.iter().filter(|record| {
+            let is_seeded = record.name.starts_with(&self.volume_prefix());
+            is_in_use(record) && (record.name.starts_with('/') || is_outside && is_seeded)
+        });
+        let uses = candidates.flat_map(|record| record.users.iter().map(move |user| (record, user)));
+        let ranked = uses.filter_map(|(record, user)| {
+            let is_same = user.service == *service && user.target == path.target;
+            let has_name = record.name.ends_with(&suffix);
+            let is_renamed = has_name && user.former && user.service.starts_with(&prefix);
+            let version = record.meta.map(|meta| meta.version);
+            (is_same || is_renamed).then_some(((!user.former, is_same, has_name, version), record))
+        });
+        let (_, record) = ranked.max_by_key(|(rank, _)| *rank)?;
+        Some(match record.name.starts_with('/') {
+            true => Location::Host { path: record.name.clone(), node_id: record.node_id.clone() },
+            false => self.volume(record.name.clone(), &path.path),
+        })
+    }
+
+    fn has_volume(&self, name: &str) -> bool {
+        self.cluster.records.iter().any(|record| record.name == name && is_in_use(record))
+    }
+
+    fn volume_prefix(&self) -> String {
+        format!("{}_project-", self.stack.spec.name)
+    }
+
+    /// Returns a name that is the same in every checkout, and distinct for each path.
+    fn volume_name(&self, path: &str) -> String {
+        let (prefix, path) = (self.volume_prefix(), relative(self.dir, path));
+        let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
+        let mut slug = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+        slug.truncate(MAX_SLUG_LEN);
+        match slug == path {
+            true => format!("{prefix}{slug}"),
+            false => format!("{prefix}{slug}.{}", hex(&Sha256::digest(&path)[..4])),
+        }
+    }
+
+    /// Returns where `root` is in its own volume: a file keeps its name.
+    fn subpath(&self, root: &str) -> String {
+        let is_file = self.source.is_dir(root).is_ok_and(|is_dir| !is_dir);
+        root.rsplit('/').next().filter(|_| is_file).unwrap_or_default().to_owned()
+    }
+
+    fn volume(&self, name: String, root: &str) -> Location {
+        Location::Volume { name, subpath: self.subpath(root) }
+    }
+
+    /// Returns a volume that is named after the contents of `path`, and its seed if it is new.
+    fn snapshot(&self, path: &str) -> io::Result<(Location, Option<Seed>)> {
+        let mut hasher = HashWriter(Sha256::new());
+        self.source.archive(self.stack, path, false)?(&mut hasher)?;
+        let name = format!("{}.{}", self.volume_name(path), hex(&hasher.0.finalize()[..6]));
+        let seed = (!self.has_volume(&name)).then(|| Seed { volume: name.clone(), path: path.to_owned() });
+        Ok((Location::Snapshot { name, subpath: self.subpath(path) }, seed))
+    }
+}
+
+struct HashWriter(Sha256);
+
+impl Write for HashWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! Captures the source that is stored with a revision, from which an upload can deploy it again.
+//!
+//! It has the text files and variables that the project used. Secrets, configs, mounts and images
+//! are already in the cluster, so it only names them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use prost::Message;
+use sha2::{Digest, Sha256};
+use shoal_compose::{ServiceBuild, Stack, clean_path, dotenv};
+use shoal_proto::v1::{BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource};
+
+use crate::ProjectSource;
+
+/// The file that supplies variables by default.
+pub(crate) const ENV_FILE: &str = ".env";
+/// The variable that keeps [`ENV_FILE`] from supplying variables.
+pub(crate) const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
+
+/// Returns the source of `stack` without its mounts. Only built images may be pinned so far.
+pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource {
+    let dir = source.load_options(None).working_dir;
+    let payload_files = stack.files.iter().filter_map(|file| {
+        Some((payload_key(stack.spec.payloads.get(file.payload)?), relative(dir, &file.path)))
+    });
+    let builds = stack.builds.iter().map(|build| SourceBuild {
+        fingerprint: fingerprint(build),
+        digest: built_digest(stack, build).unwrap_or_default().to_owned(),
+    });
+    StackSource {
+        project: Some(project(source, stack)),
+        directory: dir.to_owned(),
+        payload_files: payload_files.collect(),
+        mounts: Vec::new(),
+        builds: builds.collect(),
+    }
+}
+
+fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
+    let options = source.load_options(None);
+    let texts = stack.texts.iter().map(|(path, text)| (relative(options.working_dir, path), text.clone()));
+    let mut texts: BTreeMap<String, String> = texts.collect();
+    let mut compose_files = Vec::new();
+    for file in source.compose_files() {
+        // The location of a top-level file has no effect, and may be relative to any directory.
+        let mut name = match file.path.as_str() {
+            "-" => "compose.yaml".to_owned(),
+            path if path.starts_with('/') => relative(options.working_dir, path),
+            path => path.rsplit('/').next().unwrap_or(path).to_owned(),
+        };
+        while texts.get(&name).is_some_and(|other| **other != *file.text) {
+            name.insert(0, '_');
+        }
+        texts.insert(name.clone(), file.text.to_string());
+        compose_files.push(name);
+    }
+    let variables = variables(stack, options.environment, &texts);
+    let files = texts.into_iter().map(|(path, text)| ProjectFile { path, content: text.into_bytes(), executable: false });
+    let mut files: Vec<ProjectFile> = files.collect();
+    files.sort_by_key(|file| compose_files.iter().position(|name| *name == file.path).unwrap_or(usize::MAX));
+    ComposeProject { compose_files, files, variables, profiles: options.profiles.to_vec() }
+}
+
+/// Returns the variables with which `texts` load to the same stack.
+fn variables(stack: &Stack, environment: &BTreeMap<String, String>, texts: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut used = stack.used_variables();
+    if texts.values().chain(used.values()).any(|text| text.contains('~')) {
+        used.extend(environment.get("HOME").map(|home| ("HOME".to_owned(), home.clone())));
+    }
+    let Some(text) = texts.get(ENV_FILE) else { return used };
+    let mut defined = BTreeMap::new();
+    let is_valid = dotenv::parse(text, &mut defined, &|_| None).is_ok();
+    if is_valid && defined.keys().all(|name| environment.contains_key(name)) && !text.contains('$') {
+        // Leave these variables to the file, so that editing it has an effect.
+        used.retain(|name, value| defined.get(name) != Some(value));
+    } else {
+        used.insert(DISABLE_ENV_FILE.to_owned(), "true".to_owned());
+    }
+    used
+}
+
+fn built_digest<'a>(stack: &'a Stack, build: &ServiceBuild) -> Option<&'a str> {
+    let task = stack.spec.services.get(build.service)?.spec.as_ref()?.task.as_ref()?;
+    let (_, digest) = task.container.as_ref()?.image.split_once('@')?;
+    (task.image_origin() == ImageOrigin::Local).then_some(digest)
+}
+
+/// Hashes the settings of a build section, except for its secrets.
+pub(crate) fn fingerprint(build: &ServiceBuild) -> String {
+    let spec = BuildSpec { secrets: Vec::new(), ..build.spec.clone() };
+    let mut hasher = Sha256::new_with_prefix(spec.encode_length_delimited_to_vec());
+    let contexts = build.additional_contexts.iter().flat_map(|(name, context)| [name, context]);
+    for text in [&build.context].into_iter().chain(&build.dockerfile).chain(contexts) {
+        hasher.update(text.encode_length_delimited_to_vec());
+    }
+    hex(&hasher.finalize())
+}
+
+/// Returns the key of a secret or config in [`StackSource::payload_files`].
+pub(crate) fn payload_key(payload: &StackPayload) -> String {
+    payload.spec.as_ref().map(|spec| format!("{}/{}", spec.kind(), spec.name)).unwrap_or_default()
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns the rest of `path` if it is `dir` or is inside it.
+pub(crate) fn below<'a>(dir: &str, path: &'a str) -> Option<&'a str> {
+    Path::new(path).strip_prefix(dir).ok()?.to_str()
+}
+
+/// Makes an absolute path relative to the project directory, unless it is outside.
+pub(crate) fn relative(dir: &str, path: &str) -> String {
+    let path = clean_path(path);
+    match below(&clean_path(dir), &path) {
+        Some("") => ".".to_owned(),
+        Some(rest) => rest.to_owned(),
+        None => path,
+    }
+}
+
+/// Reverses [`relative`].
+pub(crate) fn absolute(dir: &str, path: &str) -> String {
+    if path.starts_with('/') { clean_path(path) } else { clean_path(&format!("{dir}/{path}")) }
+}

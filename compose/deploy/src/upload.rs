@@ -1,0 +1,150 @@
+//! The `Projects` service, which validates, plans and deploys uploaded projects.
+//!
+//! It calls the API with the caller's permissions, as `ctl` would. An upload is untrusted: its paths
+//! only select among its own files, and [`limits`] bounds what it may cost.
+
+mod limits;
+mod load;
+mod source;
+
+use std::sync::{Mutex, PoisonError};
+
+use shoal_compose::Diagnostic;
+use shoal_proto::v1::projects_server::Projects;
+use shoal_proto::v1::{
+    DeployProjectRequest, DeployProjectResponse, DiagnosticSeverity, PlanProjectRequest,
+    PlanProjectResponse, ProjectDiagnostic, ProjectOptions, ValidateProjectRequest,
+    ValidateProjectResponse, VolumeReplicas,
+};
+use shoal_rpc::client::Client;
+use tonic::{Request, Response, Status};
+
+use crate::pin_images::ResolvePolicy;
+use crate::stored_source::relative;
+use crate::{DeployError, DeployOptions, DeployState, Event};
+use limits::Admission;
+use load::{Loaded, Loader};
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Serves uploaded projects.
+#[derive(Default)]
+pub struct ProjectService {
+    admission: Admission,
+}
+
+#[tonic::async_trait]
+impl Projects for ProjectService {
+    async fn validate_project(&self, request: Request<ValidateProjectRequest>) -> Reply<ValidateProjectResponse> {
+        let client = Client::of_caller(&request)?;
+        let ValidateProjectRequest { stack, project } = request.into_inner();
+        let mut loader = Loader::new(&self.admission, project).await?;
+        Ok(Response::new(match loader.load(&client, stack).await {
+            Ok(Loaded { stack, .. }) => ValidateProjectResponse {
+                valid: true,
+                diagnostics: convert(&loader, DiagnosticSeverity::Warning, &stack.warnings),
+                stack: stack.spec.name,
+            },
+            Err(error) => ValidateProjectResponse { diagnostics: errors(&loader, error)?, ..Default::default() },
+        }))
+    }
+
+    async fn plan_project(&self, request: Request<PlanProjectRequest>) -> Reply<PlanProjectResponse> {
+        let mut client = Client::of_caller(&request)?;
+        let PlanProjectRequest { stack, project, options } = request.into_inner();
+        let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
+        let planned = async {
+            let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
+            let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
+            let plan = crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
+            Ok::<_, DeployError>((plan, stack.warnings))
+        };
+        let planned = planned.await;
+        Ok(Response::new(match planned {
+            Ok((mut plan, warnings)) => {
+                plan.warnings.extend(notes.take());
+                let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &warnings);
+                PlanProjectResponse { plan: Some(plan), diagnostics }
+            }
+            Err(error) => PlanProjectResponse { plan: None, diagnostics: errors(&loader, error)? },
+        }))
+    }
+
+    async fn deploy_project(&self, request: Request<DeployProjectRequest>) -> Reply<DeployProjectResponse> {
+        let mut client = Client::of_caller(&request)?;
+        let DeployProjectRequest { stack, project, options } = request.into_inner();
+        let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
+        let loaded = loader.load(&client, stack).await;
+        let Loaded { upload, mut stack, state } = loaded.map_err(|error| to_status(&loader, error))?;
+        let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
+        let deployed = crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
+        let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
+        deployed.warnings.extend(notes.take());
+        let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &stack.warnings);
+        Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
+    }
+}
+
+fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> DeployOptions {
+    let options = options.unwrap_or_default();
+    DeployOptions {
+        resolve: if options.resolve_images { ResolvePolicy::Always } else { ResolvePolicy::Changed },
+        prune: options.prune,
+        relocate_paths: false,
+        volume_replicas: VolumeReplicas::Unspecified,
+        send_credentials: false,
+        // What the upload omits was taken from this revision.
+        expected_revision: options.expected_revision.or(Some(state.stack.revision)),
+    }
+}
+
+/// Collects events as the warnings of a response.
+#[derive(Default)]
+struct Notes(Mutex<Vec<String>>);
+
+impl Notes {
+    fn add(&self, event: &Event) {
+        let text = event.to_string().trim_start_matches("warning: ").to_owned();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
+
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+fn convert(loader: &Loader, severity: DiagnosticSeverity, all: &[Diagnostic]) -> Vec<ProjectDiagnostic> {
+    let number = |value: usize| u32::try_from(value.max(1)).unwrap_or(u32::MAX);
+    let converted = all.iter().map(|one| ProjectDiagnostic {
+        severity: severity.into(),
+        file: relative(loader.directory(), &one.file),
+        line: number(one.line),
+        column: number(one.column),
+        message: one.message.replace(&format!(" {}/", loader.directory()), " ./"),
+    });
+    converted.collect()
+}
+
+/// Returns the diagnostics of an error, or a status if the error has no source location.
+fn errors(loader: &Loader, error: DeployError) -> Result<Vec<ProjectDiagnostic>, Status> {
+    match error {
+        DeployError::InvalidProject { errors } | DeployError::InvalidBuild { errors } => {
+            Ok(convert(loader, DiagnosticSeverity::Error, errors.as_slice()))
+        }
+        DeployError::Rejected { shown } => Ok(convert(loader, DiagnosticSeverity::Error, &[*shown])),
+        DeployError::Rpc(status) => Err(status),
+        other => Err(Status::failed_precondition(other.to_string())),
+    }
+}
+
+fn to_status(loader: &Loader, error: DeployError) -> Status {
+    // The message travels in a header, which clients limit to 8 KiB.
+    const MAX_LISTED: usize = 2;
+    let found = match errors(loader, error) {
+        Ok(found) => found,
+        Err(status) => return status,
+    };
+    let lines = found.iter().take(MAX_LISTED).map(|one| format!("{}:{}:{}: {}", one.file, one.line, one.column, one.message));
+    let more = (found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED));
+    Status::invalid_argument(lines.chain(more).collect::<Vec<_>>().join("\n"))
+}

@@ -1,0 +1,119 @@
+//! Parses an upload and completes it from the deployed stack.
+
+use std::sync::Arc;
+
+use shoal_compose::{Errors, Stack};
+use shoal_proto::v1::{BuildDone, ComposeProject, StackSource};
+use shoal_rpc::client::Client;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tonic::Status;
+
+use super::limits::{self, Admission};
+use super::source::Upload;
+use crate::stored_source::fingerprint;
+use crate::{DeployError, DeployState, build};
+
+/// The project directory of a stack that has never been deployed from a real directory.
+const DIRECTORY: &str = "/uploaded-project";
+/// `StackSpec::source` of a stack that has no other.
+const SOURCE_ID: &str = "upload";
+/// Stack size of the parser's thread. Nested includes, `extends` and YAML all recurse.
+const PARSER_STACK_BYTES: usize = 32 << 20;
+
+/// Keeps parsing to one core.
+static PARSER: Semaphore = Semaphore::const_new(1);
+
+/// A project that is ready to be planned or deployed.
+pub(super) struct Loaded {
+    pub(super) upload: Upload,
+    pub(super) stack: Stack,
+    pub(super) state: DeployState,
+}
+
+/// An admitted upload.
+pub(super) struct Loader {
+    project: Arc<ComposeProject>,
+    /// The source of the deployed stack, once its name is known.
+    deployed: StackSource,
+    _permits: [OwnedSemaphorePermit; 2],
+}
+
+impl Loader {
+    pub(super) async fn new(admission: &Admission, project: Option<ComposeProject>) -> Result<Self, Status> {
+        let project = project.filter(|project| !project.files.is_empty());
+        let project = project.ok_or_else(|| Status::invalid_argument("the project has no files"))?;
+        limits::check_project(&project)?;
+        Ok(Self {
+            project: Arc::new(project),
+            deployed: StackSource { directory: DIRECTORY.to_owned(), ..StackSource::default() },
+            _permits: admission.enter().await?,
+        })
+    }
+
+    /// Returns the directory against which the project's paths are resolved. It is never accessed.
+    pub(super) fn directory(&self) -> &str {
+        &self.deployed.directory
+    }
+
+    /// Loads the project as the stack `name`, or under its own name if `name` is empty.
+    pub(super) async fn load(&mut self, client: &Client, mut name: String) -> Result<Loaded, DeployError> {
+        if name.is_empty() {
+            name = self.parse(|upload| Ok(crate::load(&upload, None)?.spec.name)).await?;
+        }
+        let state = DeployState::fetch(client.clone(), name.clone()).await?;
+        if let Some(deployed) = state.stack.source.as_ref().filter(|one| one.directory.starts_with('/')) {
+            limits::check_path(&deployed.directory)?;
+            self.deployed = deployed.clone();
+        }
+        let parsed = self.parse(move |mut upload| {
+            let mut stack = upload.load(&name)?;
+            limits::check_stack(&stack)?;
+            crate::read_files(&upload, &mut stack)?;
+            keep_built_images(&mut stack, &upload.deployed)?;
+            // The upload is a new version of the deployed files, so it removes what it deletes.
+            stack.spec.source = match state.stack.source_id.as_str() {
+                "" => SOURCE_ID.to_owned(),
+                id => id.to_owned(),
+            };
+            Ok(Loaded { upload, stack, state })
+        });
+        parsed.await
+    }
+
+    /// Runs `work` on a thread of its own, so that it cannot delay other calls.
+    async fn parse<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Upload) -> Result<T, DeployError> + Send + 'static,
+    ) -> Result<T, DeployError> {
+        let permit = PARSER.acquire().await;
+        let (project, deployed) = (Arc::clone(&self.project), self.deployed.clone());
+        let (sender, result) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("compose".to_owned());
+        let started = thread.stack_size(PARSER_STACK_BYTES).spawn(move || {
+            drop(sender.send(Upload::new(&project, deployed).and_then(work)));
+            drop(permit);
+        });
+        started.map_err(|error| Status::resource_exhausted(format!("cannot start the parser: {error}")))?;
+        result.await.map_err(|_| Status::internal("the parser failed"))?
+    }
+}
+
+/// Pins the images that were built for the deployed stack. An upload has no build contexts.
+fn keep_built_images(stack: &mut Stack, deployed: &StackSource) -> Result<(), DeployError> {
+    let (mut tags, mut results, mut errors) = (Vec::new(), Vec::new(), Errors::default());
+    for build in &stack.builds {
+        let wanted = fingerprint(build);
+        match deployed.builds.iter().find(|old| old.fingerprint == wanted) {
+            Some(old) => {
+                tags.push(build.spec.tags.first().cloned().unwrap_or_default());
+                results.push(BuildDone { digest: old.digest.clone(), ..BuildDone::default() });
+            }
+            None => errors.push(build.diagnostic(
+                "cannot build a new or changed image from an upload; run \"ctl stack deploy\", or \
+                 replace the build section with an image",
+            )),
+        }
+    }
+    build::pin(stack, &tags, &results);
+    errors.into_result(()).map_err(|errors| DeployError::InvalidBuild { errors })
+}

@@ -1,0 +1,248 @@
+//! The [`ProjectSource`] for an upload. It is a map in memory, and performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prost::Message;
+use shoal_compose::{Diagnostic, LoadOptions, ServiceBuild, SourceFile, Stack, clean_path, dotenv};
+use shoal_proto::v1::file_entry::Content;
+use shoal_proto::v1::{ComposeProject, FileEntry, FileTree, ProjectFile, RegistryAuth, SourceMount, StackSource};
+use tonic::Status;
+
+use super::limits::{self, MAX_READ_BYTES};
+use crate::build::{BuildContext, Job};
+use crate::stored_source::{DISABLE_ENV_FILE, ENV_FILE, absolute, relative};
+use crate::{ArchiveWriter, DeployError, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+
+/// An uploaded project.
+pub(super) struct Upload {
+    /// The source of the deployed stack, which supplies the directory and the omitted paths.
+    pub(super) deployed: StackSource,
+    /// The files by absolute path.
+    files: BTreeMap<String, ProjectFile>,
+    compose_files: Vec<SourceFile>,
+    variables: BTreeMap<String, String>,
+    profiles: Vec<String>,
+    /// Paths of the files that the parser has read.
+    texts: BTreeSet<String>,
+    bytes_read: AtomicUsize,
+}
+
+impl Upload {
+    pub(super) fn new(project: &ComposeProject, deployed: StackSource) -> Result<Self, DeployError> {
+        let dir = deployed.directory.clone();
+        let mut upload = Self {
+            deployed,
+            files: BTreeMap::new(),
+            compose_files: Vec::new(),
+            variables: project.variables.clone(),
+            profiles: project.profiles.clone(),
+            texts: BTreeSet::new(),
+            bytes_read: AtomicUsize::new(0),
+        };
+        for file in &project.files {
+            if upload.files.insert(absolute(&dir, &file.path), file.clone()).is_some() {
+                return Err(Status::invalid_argument(format!("duplicate file {:?}", file.path)).into());
+            }
+        }
+        let first = project.files.first().filter(|_| project.compose_files.is_empty());
+        for name in project.compose_files.iter().chain(first.map(|file| &file.path)) {
+            let path = absolute(&dir, name);
+            let text = upload.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
+            upload.compose_files.push(SourceFile::new(path, text));
+        }
+        upload.read_env_file(&absolute(&dir, ENV_FILE))?;
+        if let (true, Some(list)) = (upload.profiles.is_empty(), upload.variables.get("COMPOSE_PROFILES")) {
+            let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
+            limits::check_profiles(names.clone().count())?;
+            upload.profiles = names.map(str::to_owned).collect();
+        }
+        Ok(upload)
+    }
+
+    fn read_env_file(&mut self, path: &str) -> Result<(), DeployError> {
+        let switch = self.variables.get(DISABLE_ENV_FILE).map(String::as_str);
+        if matches!(switch, Some("1" | "true")) || !self.files.contains_key(path) {
+            return Ok(());
+        }
+        let text = self.read_text(path).map_err(|error| invalid(path, 1, error))?;
+        let mut all = BTreeMap::new();
+        dotenv::parse(&text, &mut all, &|name| self.variables.get(name).cloned())
+            .map_err(|error| invalid(path, error.line, error.source))?;
+        all.append(&mut self.variables);
+        self.variables = all;
+        Ok(())
+    }
+
+    /// Parses the project as the stack `name`.
+    pub(super) fn load(&mut self, name: &str) -> Result<Stack, DeployError> {
+        let stack = crate::load(self, Some(name))?;
+        let read = stack.texts.keys().chain(self.compose_files.iter().map(|file| &file.path));
+        self.texts = read.map(|path| clean_path(path)).collect();
+        Ok(stack)
+    }
+
+    fn deployed_mount(&self, path: &str) -> Option<&SourceMount> {
+        let path = relative(&self.deployed.directory, path);
+        self.deployed.mounts.iter().find(|mount| mount.path == path)
+    }
+
+    fn charge(&self, bytes: usize) -> io::Result<()> {
+        match self.bytes_read.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_READ_BYTES {
+            true => Err(io::Error::other(format!("the project reads more than {} MiB", MAX_READ_BYTES >> 20))),
+            false => Ok(()),
+        }
+    }
+
+    fn read(&self, path: &str) -> io::Result<Vec<u8>> {
+        let file = self.files.get(&clean_path(path)).ok_or_else(not_uploaded)?;
+        self.charge(file.content.len())?;
+        Ok(file.content.clone())
+    }
+
+    /// Returns the files inside the directory `path`, with their paths relative to it.
+    fn files_in(&self, path: &str) -> impl Iterator<Item = (&str, &ProjectFile)> {
+        let prefix = format!("{}/", clean_path(path).trim_end_matches('/'));
+        let after = self.files.range(prefix.clone()..);
+        after.map_while(move |(path, file)| Some((path.strip_prefix(&prefix)?, file)))
+    }
+
+    /// Returns the file or directory at `path`, with each directory before its contents.
+    fn entries(&self, path: &str) -> io::Result<Vec<FileEntry>> {
+        if self.inherited(path).is_some() {
+            return Err(not_uploaded());
+        }
+        let files: Vec<_> = match self.files.get(&clean_path(path)) {
+            Some(file) => vec![("", file)],
+            None => self.files_in(path).collect(),
+        };
+        let mut entries = BTreeMap::new();
+        for (name, file) in files {
+            let parents = name.match_indices('/').map(|(end, _)| &name[..end]).chain([""]);
+            for (name, file) in parents.map(|parent| (parent, None)).chain([(name, Some(file))]) {
+                self.charge(size_of::<FileEntry>() + name.len() + file.map_or(0, |file| file.content.len()))?;
+                let mode = if file.is_none_or(|file| file.executable) { 0o755 } else { 0o644 };
+                let content = file.map(|file| Content::Data(file.content.clone()));
+                entries.insert(name, FileEntry { path: name.into(), mode, content, ..FileEntry::default() });
+            }
+        }
+        Ok(entries.into_values().collect())
+    }
+}
+
+fn not_uploaded() -> io::Error {
+    io::Error::new(ErrorKind::NotFound, "the file is not part of the upload")
+}
+
+fn invalid(path: &str, line: usize, problem: impl ToString) -> DeployError {
+    let (file, message) = (path.to_owned(), problem.to_string());
+    let error = Diagnostic { file, line, column: 1, message, source_line: String::new() };
+    DeployError::InvalidProject { errors: error.into() }
+}
+
+/// Uploads have no build contexts.
+impl BuildContext for () {
+    fn image(_: String) {}
+}
+
+impl ProjectSource for Upload {
+    type Context = ();
+
+    fn compose_files(&self) -> Vec<SourceFile> {
+        self.compose_files.clone()
+    }
+
+    fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
+        LoadOptions {
+            project_name: name,
+            default_name: "",
+            working_dir: &self.deployed.directory,
+            environment: &self.variables,
+            profiles: &self.profiles,
+        }
+    }
+
+    fn read_text(&self, path: &str) -> io::Result<String> {
+        let text = String::from_utf8(self.read(path)?);
+        text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
+    }
+
+    fn read_file(&self, _: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
+        let data = self.read(path)?;
+        if data.len() > limit { Err(ErrorKind::FileTooLarge.into()) } else { Ok(data) }
+    }
+
+    fn is_dir(&self, path: &str) -> io::Result<bool> {
+        if self.inherited(path).is_none() {
+            return Ok(!self.files.contains_key(&clean_path(path)));
+        }
+        self.deployed_mount(path).map(|mount| !mount.is_file).ok_or_else(not_uploaded)
+    }
+
+    fn is_modified_since(&self, _: &str, _: SystemTime) -> bool {
+        false
+    }
+
+    fn read_tree(&self, _: &Stack, path: &str) -> Result<FileTree, TreeError> {
+        let entries = self.entries(path).map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
+        let tree = FileTree { entries };
+        if tree.encoded_len() > MAX_TREE_SIZE { Err(TreeError::TooLarge) } else { Ok(tree) }
+    }
+
+    fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
+        let (entries, own_name) = (self.entries(path)?, path.rsplit('/').next().unwrap_or(path).to_owned());
+        let mtime = if with_times { UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() } else { 0 };
+        Ok(Box::new(move |output| {
+            let mut archive = tar::Builder::new(output);
+            for entry in entries {
+                let (kind, data, root) = match entry.content {
+                    Some(Content::Data(data)) => (tar::EntryType::Regular, data, own_name.as_str()),
+                    _ => (tar::EntryType::Directory, Vec::new(), "."),
+                };
+                let mut header = tar::Header::new_gnu();
+                header.set_entry_type(kind);
+                header.set_mode(entry.mode);
+                header.set_uid(0);
+                header.set_gid(0);
+                header.set_mtime(mtime);
+                header.set_size(data.len() as u64);
+                let name = String::from_utf8_lossy(&entry.path);
+                archive.append_data(&mut header, if name.is_empty() { root } else { &*name }, &data[..])?;
+            }
+            archive.finish()
+        }))
+    }
+
+    fn inherited(&self, path: &str) -> Option<&StackSource> {
+        let path = clean_path(path);
+        // Compose files and env files come back with every edit. They must not replace a deployed
+        // directory that happens to contain them.
+        let is_mounted = self.deployed_mount(&path).is_some();
+        let counts = |file: &str| !is_mounted || !self.texts.contains(file);
+        let is_uploaded = self.files.contains_key(&path) && counts(&path)
+            || self.files_in(&path).any(|(name, _)| counts(&absolute(&path, name)));
+        (!is_uploaded).then_some(&self.deployed)
+    }
+
+    fn writing_service(&self, _: &Stack, _: &str) -> Option<String> {
+        None
+    }
+
+    fn is_untrusted(&self, _: &Stack, _: &str) -> bool {
+        false
+    }
+
+    fn boot_id(&self) -> Option<String> {
+        None
+    }
+
+    fn credentials(&self, _: &str) -> Option<RegistryAuth> {
+        None
+    }
+
+    fn open_builds(&self, _: &Stack, builds: &[&ServiceBuild]) -> Vec<Result<Job<()>, SourceError>> {
+        builds.iter().map(|_| Err(not_uploaded().into())).collect()
+    }
+}
