@@ -14,6 +14,7 @@ mod session;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser};
+use shoal_deploy::upload::trial;
 
 use config::{Arguments, hide_secret_args};
 use host::logging;
@@ -24,6 +25,9 @@ fn main() -> ExitCode {
     shoal_network::run_if_proxy(|profile| {
         shoal_runtime::confine(profile).map_err(std::io::Error::other)
     });
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == trial::SUBCOMMAND) {
+        return trial::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     // Do not inherit the umask: sockets exist before their mode is set, and containers start with
     // this umask, as in runc.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));

@@ -22,11 +22,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use http::{Request, Response};
+use shoal_deploy::upload::ProjectService;
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
+use shoal_proto::v1::projects_server::ProjectsServer;
 use shoal_proto::v1::stats_server::StatsServer;
 use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
@@ -127,6 +129,7 @@ impl Apis {
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
             .add_service(StatsServer::new(self.stats))
+            .add_service(ProjectsServer::new(ProjectService::default()))
             .add_service(self.blobs)
             .add_service(health_service);
         reflection::add_routes(routes.into_axum_router()).into()

@@ -116,7 +116,9 @@ pub(crate) fn parse_counted(
             return Ok(unset_warning(&references));
         }
         let at = |source| DotenvError { line: before.matches('\n').count() + 1, source };
-        if copied.get() > MAX_TOTAL_BYTES { return Err(at(EntryError::TooLarge)); }
+        if copied.get() > MAX_TOTAL_BYTES {
+            return Err(at(EntryError::TooLarge));
+        }
         let (name, value) = parse_name(rest).map_err(at)?;
         let Some(value) = value else {
             variables.extend(count(copied, lookup(name)).map(|value| (name.to_owned(), value)));
@@ -130,7 +132,9 @@ pub(crate) fn parse_counted(
         let value = match value {
             ParsedValue::Literal(value) => value,
             ParsedValue::Template(value) => {
-                let known = |name: &str| count(copied, lookup(name).or_else(|| variables.get(name).cloned()));
+                let known = |name: &str| {
+                    count(copied, lookup(name).or_else(|| variables.get(name).cloned()))
+                };
                 let mut unset = Vec::new();
                 let value = substitute(&value, &known, &mut unset).map_err(named)?;
                 unset.sort();
@@ -189,7 +193,9 @@ pub(crate) fn parse_raw(
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (line, count(copied, lookup(line))),
         };
-if copied.get() > MAX_TOTAL_BYTES { return Err(DotenvError { line: index + 1, source: EntryError::TooLarge }); }
+        if copied.get() > MAX_TOTAL_BYTES {
+            return Err(DotenvError { line: index + 1, source: EntryError::TooLarge });
+        }
         if name.is_empty() || name.contains([' ', '\t']) {
             return Err(DotenvError { line: index + 1, source: EntryError::Name(name.to_owned()) });
         }
@@ -291,7 +297,7 @@ mod tests {
         let lookup = |name: &str| (name == "OUTSIDE").then(|| "out".to_owned());
         let read = |text: &str| {
             let mut read = BTreeMap::new();
-            super::parse_raw(text, &mut read, &lookup).map(|()| read)
+            super::parse_raw(text, &mut read, &lookup, &Default::default()).map(|()| read)
         };
         let all = read("\u{feff}A=a # $b \n  # note\n B='c'\r\nOUTSIDE\nNOWHERE\nD=\n").unwrap();
         let values: Vec<&str> = all.values().map(String::as_str).collect();

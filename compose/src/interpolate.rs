@@ -66,7 +66,10 @@ pub(crate) fn interpolate(node: &mut Node, lookup: Lookup<'_>, log: &mut Log) {
                     *text =
                         log.charge(node.location, weight).map_or_else(String::new, |()| replaced);
                 }
-                Err(rule) => { log.error(node.location, rule.to_string()); log.charge(node.location, weight); }
+                Err(rule) => {
+                    log.error(node.location, rule.to_string());
+                    log.charge(node.location, weight);
+                }
             }
             for name in unset {
                 log.record_unset(node.location, name);

@@ -208,7 +208,7 @@ impl ServiceFileReader<'_> {
         for file in files.as_list() {
             let Some(text) = self.read_file("label_file", file, file.as_text()) else { continue };
             let copied = Cell::new(0);
-let result = dotenv::parse_counted(&text, &mut read, &|_| None, &copied);
+            let result = dotenv::parse_counted(&text, &mut read, &|_| None, &copied);
             self.log.charge(file.location, weight_of(copied.get()));
             self.report("label_file", file, file.as_text(), result);
         }

@@ -262,8 +262,13 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     for volume in &mut volumes {
         volume.backup = backup::read(&names, &services, (&volume.key, &volume.name), log);
     }
-    let (payloads, files) =
-        secrets_configs::retain_used(&project.environments.root, secrets.into_iter().chain(configs), &services, &volumes, log);
+    let (payloads, files) = secrets_configs::retain_used(
+        &project.environments.root,
+        secrets.into_iter().chain(configs),
+        &services,
+        &volumes,
+        log,
+    );
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.source.as_str()).collect();

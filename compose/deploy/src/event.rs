@@ -122,10 +122,9 @@ impl MountNotice {
                  mount is read-only"
             ),
             Self::CopiedToVolume => write!(f, "Too large for all nodes, so copied to one: {list}"),
-            Self::KeptOnNode => write!(
-                f,
-                "Using the existing data on its node instead of the local files: {list}"
-            ),
+            Self::KeptOnNode => {
+                write!(f, "Using the existing data on its node instead of the local files: {list}")
+            }
             Self::PerNode => write!(f, "Separate on each node, and not copied: {list}"),
             Self::WritableCopy => write!(
                 f,

@@ -30,5 +30,7 @@ pub use error::DeployError;
 pub use event::{Event, EventSink, MountNotice};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
-pub use project_source::{ArchiveWriter, CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+pub use project_source::{
+    ArchiveWriter, CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError,
+};
 pub use submit::{DeployOptions, DeployState, credentials_to_send, deploy, plan};

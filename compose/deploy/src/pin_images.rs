@@ -120,7 +120,8 @@ pub async fn pin(
     credentials: CredentialLookup<'_>,
     events: EventSink<'_>,
 ) {
-    let private = resolve_digests(client, services, resolve, sends_credentials, credentials, events).await;
+    let private =
+        resolve_digests(client, services, resolve, sends_credentials, credentials, events).await;
     pull_private(client, &private, credentials, events).await;
 }
 

@@ -26,7 +26,8 @@ pub fn read_files(source: &impl ProjectSource, stack: &mut Stack) -> Result<(), 
     for file in &stack.files {
         if let Some(deployed) = source.inherited(&file.path)
             && let Some(payload) = stack.spec.payloads.get_mut(file.payload)
-            && deployed.payload_files.get(&payload_key(payload)) == Some(&relative(&deployed.directory, &file.path))
+            && deployed.payload_files.get(&payload_key(payload))
+                == Some(&relative(&deployed.directory, &file.path))
         {
             payload.keep_data = true;
             continue;

@@ -21,7 +21,10 @@ use sha2::{Digest, Sha256};
 use shoal_compose::{Diagnostic, Errors, ProjectPath, Stack};
 use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::v1::service_mode::Mode;
-use shoal_proto::v1::{ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree, Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackSpec};
+use shoal_proto::v1::{
+    ClusterVolume, ClusterVolumeRequest, ContainerSpec, Dependency, DependencyCondition, FileTree,
+    Mount, MountType, PayloadKind, PayloadSpec, ServiceSpec, SourceMount, StackSpec,
+};
 use shoal_rpc::client::Client;
 
 use crate::stored_source::{hex, relative};
@@ -149,7 +152,12 @@ impl ResolvedMounts {
 
 /// Rewrites the project mounts, and marks the services whose mount sources were replaced for an
 /// update.
-pub(crate) fn resolve(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>, changes: &MountChanges) -> Result<ResolvedMounts, DeployError> {
+pub(crate) fn resolve(
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    cluster: &Cluster<'_>,
+    changes: &MountChanges,
+) -> Result<ResolvedMounts, DeployError> {
     changes.check_copies(stack, cluster)?;
     let mut mounts = deliver(source, stack, cluster)?;
     mounts.notices.extend(changes.force_updates(&mut stack.spec, cluster.deployed));
@@ -174,9 +182,14 @@ fn deleted_paths<'a>(
 }
 
 /// Rewrites the project mounts as planned.
-fn deliver(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>) -> Result<ResolvedMounts, DeployError> {
+fn deliver(
+    source: &impl ProjectSource,
+    stack: &mut Stack,
+    cluster: &Cluster<'_>,
+) -> Result<ResolvedMounts, DeployError> {
     let (mut plan, mut errors) = (plan::plan(source, stack, cluster), Errors::default());
-    let seeds = remote::store_paths(source, stack, cluster, &mut plan).map_err(|errors| DeployError::InvalidProject { errors })?;
+    let seeds = remote::store_paths(source, stack, cluster, &mut plan)
+        .map_err(|errors| DeployError::InvalidProject { errors })?;
     let notices = summary::summarize(&stack.spec, &plan, cluster);
     let mut delivered = Vec::new();
     for (path, delivery) in plan {
@@ -196,9 +209,18 @@ fn deliver(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>
                 (record.host_path, record.node_id) = (path.path.clone(), home.id.clone());
             }
             (Delivery::Direct(Some(reason)), None) => errors.push(undeliverable(&path, &reason)),
-            (Delivery::EachNode | Delivery::Direct(None), _) => record.host_path.clone_from(&path.path),
-            (Delivery::Stored(Location::Host { path, node_id }), _) => (record.host_path, record.node_id) = (path, node_id),
-            (Delivery::Stored(Location::Volume { name, subpath } | Location::Snapshot { name, subpath }), _) => (record.volume, record.subpath) = (name, subpath),
+            (Delivery::EachNode | Delivery::Direct(None), _) => {
+                record.host_path.clone_from(&path.path)
+            }
+            (Delivery::Stored(Location::Host { path, node_id }), _) => {
+                (record.host_path, record.node_id) = (path, node_id)
+            }
+            (
+                Delivery::Stored(
+                    Location::Volume { name, subpath } | Location::Snapshot { name, subpath },
+                ),
+                _,
+            ) => (record.volume, record.subpath) = (name, subpath),
             (Delivery::Inherited(old), _) => {
                 let SourceMount { service, target, read_only, .. } = record;
                 record = SourceMount { service, target, read_only, ..*old };
@@ -224,7 +246,7 @@ fn deliver(source: &impl ProjectSource, stack: &mut Stack, cluster: &Cluster<'_>
 pub fn tree_digest(tree: &FileTree) -> String {
     let mut tree = tree.clone();
     tree.entries.iter_mut().for_each(|entry| entry.modified_at = None);
-hex(&Sha256::digest(tree.encode_to_vec()))
+    hex(&Sha256::digest(tree.encode_to_vec()))
 }
 
 /// Returns whether `service` is a job, or another service waits for it to complete.

@@ -9,7 +9,9 @@ use std::path::Path;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::{ServiceBuild, Stack, clean_path, dotenv};
-use shoal_proto::v1::{BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource};
+use shoal_proto::v1::{
+    BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource,
+};
 
 use crate::ProjectSource;
 
@@ -39,7 +41,8 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
 
 fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
     let options = source.load_options(None);
-    let texts = stack.texts.iter().map(|(path, text)| (relative(options.working_dir, path), text.clone()));
+    let texts =
+        stack.texts.iter().map(|(path, text)| (relative(options.working_dir, path), text.clone()));
     let mut texts: BTreeMap<String, String> = texts.collect();
     let mut compose_files = Vec::new();
     for file in source.compose_files() {
@@ -56,14 +59,24 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
         compose_files.push(name);
     }
     let variables = variables(stack, options.environment, &texts);
-    let files = texts.into_iter().map(|(path, text)| ProjectFile { path, content: text.into_bytes(), executable: false });
+    let files = texts.into_iter().map(|(path, text)| ProjectFile {
+        path,
+        content: text.into_bytes(),
+        executable: false,
+    });
     let mut files: Vec<ProjectFile> = files.collect();
-    files.sort_by_key(|file| compose_files.iter().position(|name| *name == file.path).unwrap_or(usize::MAX));
+    files.sort_by_key(|file| {
+        compose_files.iter().position(|name| *name == file.path).unwrap_or(usize::MAX)
+    });
     ComposeProject { compose_files, files, variables, profiles: options.profiles.to_vec() }
 }
 
 /// Returns the variables with which `texts` load to the same stack.
-fn variables(stack: &Stack, environment: &BTreeMap<String, String>, texts: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn variables(
+    stack: &Stack,
+    environment: &BTreeMap<String, String>,
+    texts: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let mut used = stack.used_variables();
     if texts.values().chain(used.values()).any(|text| text.contains('~')) {
         used.extend(environment.get("HOME").map(|home| ("HOME".to_owned(), home.clone())));
@@ -71,7 +84,8 @@ fn variables(stack: &Stack, environment: &BTreeMap<String, String>, texts: &BTre
     let Some(text) = texts.get(ENV_FILE) else { return used };
     let mut defined = BTreeMap::new();
     let is_valid = dotenv::parse(text, &mut defined, &|_| None).is_ok();
-    if is_valid && defined.keys().all(|name| environment.contains_key(name)) && !text.contains('$') {
+    if is_valid && defined.keys().all(|name| environment.contains_key(name)) && !text.contains('$')
+    {
         // Leave these variables to the file, so that editing it has an effect.
         used.retain(|name, value| defined.get(name) != Some(value));
     } else {

@@ -7,13 +7,17 @@ use std::collections::BTreeMap;
 
 use shoal_compose::Stack;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse, GetInfoRequest, GetInfoResponse, PlanStackRequest, PlanStackResponse, RegistryAuth, ServiceSpec, StackPlan, StackSpec, TaskSpec, VolumeReplicas};
+use shoal_proto::v1::{
+    DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
+    GetInfoRequest, GetInfoResponse, PlanStackRequest, PlanStackResponse, RegistryAuth,
+    ServiceSpec, StackPlan, StackSpec, TaskSpec, VolumeReplicas,
+};
 use shoal_rpc::client::Client;
 use tonic::Status;
 
 use crate::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pull_private, resolve_digests};
-use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
 use crate::project_mounts::{self, ResolvedMounts};
+use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
 
 /// Options for [`deploy`].
 #[derive(Debug, Clone, Copy)]
@@ -72,7 +76,8 @@ pub async fn deploy(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
-    let Prepared { request, mounts, private } = prepare(client, source, stack, state, options, events).await?;
+    let Prepared { request, mounts, private } =
+        prepare(client, source, stack, state, options, events).await?;
     if !mounts.seeds.is_empty() {
         // A volume pins its services, so it must be created where the scheduler would put them.
         let nodes = simulate(client, stack, request.clone()).await?.volume_nodes;
@@ -84,7 +89,12 @@ pub async fn deploy(
     mounts.forget_deleted(client, events).await;
     pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
     let deployed = client.control.deploy_stack(request).await;
-    let deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
+    let mut deployed = deployed.map_err(|status| deploy_error(stack, status))?.into_inner();
+    // A request that was repeated after a failover finds its own changes already made.
+    let revision = deployed.stack.as_ref().map_or(0, |stack| stack.revision);
+    if deployed.previous_revision == 0 && revision > state.stack.revision {
+        deployed.previous_revision = revision - 1;
+    }
     mounts.notices.into_iter().for_each(events);
     Ok(deployed)
 }
@@ -101,13 +111,18 @@ pub async fn plan(
     options: DeployOptions,
     events: EventSink<'_>,
 ) -> Result<StackPlan, DeployError> {
-    let Prepared { request, mounts, .. } = prepare(client, source, stack, state, options, events).await?;
+    let Prepared { request, mounts, .. } =
+        prepare(client, source, stack, state, options, events).await?;
     let planned = simulate(client, stack, request).await?;
     mounts.notices.into_iter().for_each(events);
     Ok(planned.plan.unwrap_or_default())
 }
 
-async fn simulate(client: &mut Client, stack: &Stack, request: DeployStackRequest) -> Result<PlanStackResponse, DeployError> {
+async fn simulate(
+    client: &mut Client,
+    stack: &Stack,
+    request: DeployStackRequest,
+) -> Result<PlanStackResponse, DeployError> {
     let planned = client.stacks.plan_stack(PlanStackRequest { deploy: Some(request) }).await;
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
@@ -133,7 +148,14 @@ async fn prepare(
     let mut stored = stored_source::capture(source, stack);
     let targets = pin_targets(&mut stack.spec, state);
     let (private, changes) = tokio::join!(
-        resolve_digests(client, targets, options.resolve, options.send_credentials, &credentials, events),
+        resolve_digests(
+            client,
+            targets,
+            options.resolve,
+            options.send_credentials,
+            &credentials,
+            events
+        ),
         project_mounts::list_changes(client, state, events),
     );
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);

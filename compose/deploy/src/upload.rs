@@ -1,11 +1,12 @@
 //! The `Projects` service, which validates, plans and deploys uploaded projects.
 //!
 //! It calls the API with the caller's permissions, as `ctl` would. An upload is untrusted: its paths
-//! only select among its own files, and [`limits`] bounds what it may cost.
+//! only select among its own files, and `limits` and [`trial`] bound what it may cost.
 
 mod limits;
 mod load;
 mod source;
+pub mod trial;
 
 use std::sync::{Mutex, PoisonError};
 
@@ -35,7 +36,10 @@ pub struct ProjectService {
 
 #[tonic::async_trait]
 impl Projects for ProjectService {
-    async fn validate_project(&self, request: Request<ValidateProjectRequest>) -> Reply<ValidateProjectResponse> {
+    async fn validate_project(
+        &self,
+        request: Request<ValidateProjectRequest>,
+    ) -> Reply<ValidateProjectResponse> {
         let client = Client::of_caller(&request)?;
         let ValidateProjectRequest { stack, project } = request.into_inner();
         let mut loader = Loader::new(&self.admission, project).await?;
@@ -45,18 +49,25 @@ impl Projects for ProjectService {
                 diagnostics: convert(&loader, DiagnosticSeverity::Warning, &stack.warnings),
                 stack: stack.spec.name,
             },
-            Err(error) => ValidateProjectResponse { diagnostics: errors(&loader, error)?, ..Default::default() },
+            Err(error) => ValidateProjectResponse {
+                diagnostics: errors(&loader, error)?,
+                ..Default::default()
+            },
         }))
     }
 
-    async fn plan_project(&self, request: Request<PlanProjectRequest>) -> Reply<PlanProjectResponse> {
+    async fn plan_project(
+        &self,
+        request: Request<PlanProjectRequest>,
+    ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let PlanProjectRequest { stack, project, options } = request.into_inner();
         let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
         let planned = async {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
             let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
-            let plan = crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
+            let plan =
+                crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
             Ok::<_, DeployError>((plan, stack.warnings))
         };
         let planned = planned.await;
@@ -70,14 +81,19 @@ impl Projects for ProjectService {
         }))
     }
 
-    async fn deploy_project(&self, request: Request<DeployProjectRequest>) -> Reply<DeployProjectResponse> {
+    async fn deploy_project(
+        &self,
+        request: Request<DeployProjectRequest>,
+    ) -> Reply<DeployProjectResponse> {
         let mut client = Client::of_caller(&request)?;
         let DeployProjectRequest { stack, project, options } = request.into_inner();
         let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
         let loaded = loader.load(&client, stack).await;
-        let Loaded { upload, mut stack, state } = loaded.map_err(|error| to_status(&loader, error))?;
+        let Loaded { upload, mut stack, state } =
+            loaded.map_err(|error| to_status(&loader, error))?;
         let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
-        let deployed = crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
+        let deployed =
+            crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
         deployed.warnings.extend(notes.take());
         let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &stack.warnings);
@@ -88,7 +104,11 @@ impl Projects for ProjectService {
 fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> DeployOptions {
     let options = options.unwrap_or_default();
     DeployOptions {
-        resolve: if options.resolve_images { ResolvePolicy::Always } else { ResolvePolicy::Changed },
+        resolve: if options.resolve_images {
+            ResolvePolicy::Always
+        } else {
+            ResolvePolicy::Changed
+        },
         prune: options.prune,
         relocate_paths: false,
         volume_replicas: VolumeReplicas::Unspecified,
@@ -113,7 +133,11 @@ impl Notes {
     }
 }
 
-fn convert(loader: &Loader, severity: DiagnosticSeverity, all: &[Diagnostic]) -> Vec<ProjectDiagnostic> {
+fn convert(
+    loader: &Loader,
+    severity: DiagnosticSeverity,
+    all: &[Diagnostic],
+) -> Vec<ProjectDiagnostic> {
     let number = |value: usize| u32::try_from(value.max(1)).unwrap_or(u32::MAX);
     let converted = all.iter().map(|one| ProjectDiagnostic {
         severity: severity.into(),
@@ -131,7 +155,9 @@ fn errors(loader: &Loader, error: DeployError) -> Result<Vec<ProjectDiagnostic>,
         DeployError::InvalidProject { errors } | DeployError::InvalidBuild { errors } => {
             Ok(convert(loader, DiagnosticSeverity::Error, errors.as_slice()))
         }
-        DeployError::Rejected { shown } => Ok(convert(loader, DiagnosticSeverity::Error, &[*shown])),
+        DeployError::Rejected { shown } => {
+            Ok(convert(loader, DiagnosticSeverity::Error, &[*shown]))
+        }
         DeployError::Rpc(status) => Err(status),
         other => Err(Status::failed_precondition(other.to_string())),
     }
@@ -144,7 +170,10 @@ fn to_status(loader: &Loader, error: DeployError) -> Status {
         Ok(found) => found,
         Err(status) => return status,
     };
-    let lines = found.iter().take(MAX_LISTED).map(|one| format!("{}:{}:{}: {}", one.file, one.line, one.column, one.message));
+    let lines = found
+        .iter()
+        .take(MAX_LISTED)
+        .map(|one| format!("{}:{}:{}: {}", one.file, one.line, one.column, one.message));
     let more = (found.len() > MAX_LISTED).then(|| format!("and {} more", found.len() - MAX_LISTED));
     Status::invalid_argument(lines.chain(more).collect::<Vec<_>>().join("\n"))
 }

@@ -72,7 +72,9 @@ impl Loader<'_> {
             documents.extend(self.documents(file)?);
         }
         let (environment, env_index) = self.extend_environment(own, scope);
-        if env_index != scope.env_index { self.log.charge(entry.location, environment.weight())?; }
+        if env_index != scope.env_index {
+            self.log.charge(entry.location, environment.weight())?;
+        }
         let scope = Scope { dir, environment, env_index, include_chain };
         let mut project = self.project(documents, &scope);
         if let Value::Map(entries) = &mut project.value {
@@ -95,7 +97,7 @@ impl Loader<'_> {
         if own.is_empty() {
             return (Arc::clone(&scope.environment), scope.env_index);
         }
-let own = Arc::new(scope.environment.with_defaults(own));
+        let own = Arc::new(scope.environment.with_defaults(own));
         self.environments.included.push(Arc::clone(&own));
         (own, self.environments.included.len())
     }

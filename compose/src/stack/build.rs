@@ -219,7 +219,8 @@ fn secrets(
             continue;
         };
         let variable = secret.text_of("environment");
-        let variable = variable.and_then(|name| project.environments.for_node(secret).get_build_secret(name));
+        let variable =
+            variable.and_then(|name| project.environments.for_node(secret).get_build_secret(name));
         match (secret.text_of("file"), variable.map(String::as_str).or(secret.text_of("content"))) {
             (Some(file), _) => files.push((id, file.to_owned())),
             (None, Some(data)) => secrets.push(BuildSecret { id, data: data.into() }),

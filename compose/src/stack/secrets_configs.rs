@@ -108,8 +108,9 @@ pub(super) fn retain_used(
         }
         if is_used {
             if let Some(name) = variable {
-// Only now does the variable count as used: it may be just a build secret.
-environment.get(&name); }
+                // Only now does the variable count as used: it may be just a build secret.
+                environment.get(&name);
+            }
             files.extend(file.map(|file| PayloadFile { payload: payloads.len(), ..file }));
             payloads.push(payload);
         }

@@ -4,8 +4,12 @@ mod build;
 mod config;
 mod deploy;
 mod files;
+mod history;
+mod plan;
 mod project_source;
 mod push;
+mod rollout;
+mod source_id;
 mod variables;
 mod volumes;
 mod writable_dirs;
@@ -39,6 +43,12 @@ pub(crate) enum Command {
     /// Deploy or update a stack from a compose file and wait for it to converge
     #[command(visible_alias = "up")]
     Deploy(deploy::Deploy),
+    /// Show what a deploy would change, without changing anything
+    Plan(plan::Plan),
+    /// List a stack's revisions, or show the changes or the source of one
+    History(history::History),
+    /// Restore a stack's services, images, configs and secrets from an earlier revision
+    Rollback(history::Rollback),
     /// Build service images without deploying
     Build(Box<build::Build>),
     /// Push built service images to their registries
@@ -100,6 +110,7 @@ impl Command {
     pub(super) fn load(&self) -> anyhow::Result<Option<LoadedStack>> {
         match self {
             Self::Deploy(args) => args.load().map(Some),
+            Self::Plan(args) => args.deploy.load().map(Some),
             Self::Build(args) => args.load().map(Some),
             Self::Push(args) => args.load().map(Some),
             _ => Ok(None),
@@ -114,6 +125,9 @@ pub(super) async fn run(
 ) -> anyhow::Result<ExitCode> {
     match command {
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
+        Command::Plan(args) => args.run(client, read(loaded)?).await,
+        Command::History(args) => args.run(client).await,
+        Command::Rollback(args) => args.run(client).await,
         Command::Build(args) => args.run(client, &read(loaded)?).await,
         Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
         // Already handled before connecting to the agent.

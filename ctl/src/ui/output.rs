@@ -21,6 +21,14 @@ pub(crate) fn line(text: impl Display) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", sanitize(text))?)
 }
 
+/// Prints a sanitized line to stdout. On a terminal, it has the color with the given SGR code.
+pub(crate) fn colored_line(color: u8, text: impl Display) -> anyhow::Result<()> {
+    match io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none() {
+        true => Ok(writeln!(io::stdout(), "\x1b[{color}m{}\x1b[0m", sanitize(text))?),
+        false => line(text),
+    }
+}
+
 /// Prints `--format` output to stdout, sanitizing it only if stdout is a terminal.
 pub(crate) fn raw_line(text: impl Display) -> anyhow::Result<()> {
     let text = text.to_string();

@@ -31,6 +31,11 @@ const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Exit code after Ctrl-C (128 + SIGINT).
 const EXIT_INTERRUPTED: u8 = 130;
 
+/// The error for a rollout that failed or timed out, as opposed to a failure to watch it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct RolloutFailed(String);
+
 /// Options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct WaitOptions {
@@ -58,6 +63,19 @@ pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedSer
 
 /// Waits until the services converge, the rollout fails or the timeout expires.
 pub(crate) async fn wait_for_rollout(
+    client: &mut Client,
+    services: Vec<AwaitedService>,
+    options: WaitOptions,
+) -> anyhow::Result<ExitCode> {
+    let code = watch_rollout(client, services.clone(), options).await?;
+    if code == ExitCode::SUCCESS && !options.quiet {
+        port_conflicts::report(client, services.iter().map(|one| one.name.as_str())).await;
+    }
+    Ok(code)
+}
+
+/// Waits like [`wait_for_rollout`], without the calls that look for port conflicts.
+pub(crate) async fn watch_rollout(
     client: &mut Client,
     services: Vec<AwaitedService>,
     options: WaitOptions,
@@ -104,10 +122,6 @@ pub(crate) async fn wait_for_rollout(
             RolloutState::InProgress => {}
             RolloutState::Done => {
                 display.finish();
-                if !options.quiet {
-                    let names = reports.request.services.iter().map(|one| one.name.as_str());
-                    port_conflicts::report(client, names).await;
-                }
                 return Ok(ExitCode::SUCCESS);
             }
             RolloutState::Failed => {
@@ -135,7 +149,7 @@ fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &Rollout
 
 fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
     let reasons = reasons.iter().map(|reason| format!("\n  {}", output::sanitize(brief(reason))));
-    bail!("{what}{}", reasons.collect::<String>())
+    bail!(RolloutFailed(format!("{what}{}", reasons.collect::<String>())))
 }
 
 /// Condenses a multi-line `subject: reason` message to one line.

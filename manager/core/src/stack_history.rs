@@ -95,6 +95,21 @@ pub fn record(
     Ok(undo)
 }
 
+/// Returns whether the deploy in `changes` only repeats the latest revision of the stack `name`.
+#[must_use]
+pub fn is_repeated(
+    store: &Store,
+    name: &str,
+    source: Option<&StackSource>,
+    changes: &Changes,
+) -> bool {
+    let last = store.stack_by_name(name).and_then(|one| store.stack_revisions(one.id).next_back());
+    last.is_some_and(|last| last.source.as_ref() == source)
+        && applied(store, changes).is_ok_and(|next| {
+            diff::is_empty(&snapshot::take(store, name), &snapshot::take(&next, name))
+        })
+}
+
 /// Drops the project from a source that is too large to store. Returns a warning in that case.
 pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
     let large = source.take_if(|source| source.encoded_len() > MAX_SOURCE_BYTES)?;

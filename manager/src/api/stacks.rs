@@ -65,8 +65,9 @@ impl StackChange {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
             Self::Rollback { target, expected, after_failure } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                let mut summary = stack_history::roll_back(store, target, *after_failure, context, changes)
-                    .map_err(deploy_status)?;
+                let mut summary =
+                    stack_history::roll_back(store, target, *after_failure, context, changes)
+                        .map_err(deploy_status)?;
                 let warnings =
                     deploy::check_writers(store, WriterOptions::default(), context, changes);
                 summary.warnings.extend(warnings.map_err(deploy_status)?);
@@ -83,7 +84,6 @@ fn decide_deploy(
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
     let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
-    check_revision(store, &spec.name, request.expected_revision)?;
     let options = WriterOptions {
         replicas: request.volume_replicas(),
         relocate_paths: request.relocate_paths,
@@ -94,6 +94,13 @@ fn decide_deploy(
         .map_err(to_status)?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
+    check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {
+        // A client repeats its request if the leader failed before it responded.
+        let next = request.expected_revision.map(|expected| expected.saturating_add(1));
+        let is_repeated = check_revision(store, &spec.name, next).is_ok()
+            && stack_history::is_repeated(store, &spec.name, request.source.as_ref(), changes);
+        if is_repeated { Ok(()) } else { Err(mismatch) }
+    })?;
     for service in spec.services.iter().filter_map(|service| service.spec.as_ref()) {
         let login = request.registry_auths.get(&service.name);
         registry_auth::set_for_service(store, &service.name, login, context, changes);
@@ -185,7 +192,7 @@ impl Api {
         let change = StackChange::Rollback {
             target: Arc::clone(find_revision(&store, stack, number)?),
             expected: request.expected_revision.unwrap_or(stack.revision),
-after_failure: request.after_failure,
+            after_failure: request.after_failure,
         };
         let (plan, deployed) = match request.dry_run {
             true => (self.plan_stack_change(change).await?.plan, None),

@@ -1525,7 +1525,7 @@ pub struct Mount {
     pub tmpfs_size_bytes: i64,
     #[prost(uint32, tag = "6")]
     pub tmpfs_mode: u32,
-    /// Create the host directory if it does not exist. Bind mounts only.
+    /// Create the host directory, or a volume's subpath, if it does not exist.
     #[prost(bool, tag = "7")]
     pub create_host_path: bool,
     /// Bind propagation: private, rprivate (default), shared, rshared, slave or rslave.
@@ -24631,6 +24631,9 @@ pub struct RollbackStackRequest {
     /// Return a plan and change nothing.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
+    /// Whether the rollback undoes a failed deploy. This raises an alert for the restored services.
+    #[prost(bool, tag = "5")]
+    pub after_failure: bool,
 }
 impl ::prost::Name for RollbackStackRequest {
     const NAME: &'static str = "RollbackStackRequest";

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_compose::{Errors, Stack};
-use shoal_proto::v1::{ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, StackSpec};
+use shoal_proto::v1::{
+    ContainerSpec, ListMountChangesRequest, MountChange, MountType, ServiceSpec, StackSpec,
+};
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 
@@ -28,11 +30,16 @@ fn can_change(container: &ContainerSpec) -> bool {
 }
 
 /// Queries the ready nodes that have tasks of the stack.
-pub(crate) async fn list_changes(client: &Client, state: &DeployState, events: EventSink<'_>) -> MountChanges {
+pub(crate) async fn list_changes(
+    client: &Client,
+    state: &DeployState,
+    events: EventSink<'_>,
+) -> MountChanges {
     let (mut changes, mut queries) = (MountChanges::default(), JoinSet::new());
     for node in &state.stack.nodes {
         let mut services = node.services.clone();
-        services.retain(|name| state.services.get(name).and_then(container_of).is_some_and(can_change));
+        services
+            .retain(|name| state.services.get(name).and_then(container_of).is_some_and(can_change));
         if services.is_empty() {
             continue;
         }

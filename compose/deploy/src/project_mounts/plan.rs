@@ -62,15 +62,15 @@ pub(super) fn plan(
     // A copy would miss writes made through a mount of this path, an ancestor or a descendant.
     let writer_of = |path: &str| {
         let overlaps = |other: &str| below(path, other).or(below(other, path)).is_some();
-let writer = writers.clone().find(|(_, one)| overlaps(&one.path.path));
+        let writer = writers.clone().find(|(_, one)| overlaps(&one.path.path));
         let writer = writer.map(|(_, one)| one.service.name.clone());
         let name = writer.or_else(|| source.writing_service(stack, path))?;
         Some(TreeError::WrittenByService { name })
     };
     let deliveries = mounts.iter().map(|(reason, one)| {
         let delivery = if let Some(deployed) = one.inherited(source) {
-Delivery::Inherited(Box::new(deployed.clone()))
-} else if one.is_on_each_node() {
+            Delivery::Inherited(Box::new(deployed.clone()))
+        } else if one.is_on_each_node() {
             Delivery::EachNode
         } else if cluster.is_single_node && cluster.home.is_some() {
             Delivery::Direct(None)
@@ -91,10 +91,12 @@ impl ProjectMount<'_> {
     fn inherited<'s>(&self, source: &'s impl ProjectSource) -> Option<&'s SourceMount> {
         let deployed = source.inherited(&self.path.path)?;
         let path = relative(&deployed.directory, &self.path.path);
-        let is_same = |old: &SourceMount| old.service == self.service.name && old.target == self.path.target;
+        let is_same =
+            |old: &SourceMount| old.service == self.service.name && old.target == self.path.target;
         let suitable = deployed.mounts.iter().filter(|old| {
             let is_copy = old.host_path.is_empty() && old.volume.is_empty();
-            let is_writable = !old.host_path.is_empty() || !old.read_only && (!is_copy || is_same(old));
+            let is_writable =
+                !old.host_path.is_empty() || !old.read_only && (!is_copy || is_same(old));
             old.path == path && (self.mount.read_only || is_writable)
         });
         suitable.max_by_key(|old| is_same(old))

@@ -61,7 +61,9 @@ pub(super) fn store_paths(
                 && !service_of(&stack.spec, path).is_some_and(is_global) =>
             {
                 let snapshot = finder.snapshot(&path.path);
-                snapshot.map_err(|error| path.diagnostic(format!("cannot read {}: {error}", path.path)))?
+                snapshot.map_err(|error| {
+                    path.diagnostic(format!("cannot read {}: {error}", path.path))
+                })?
             }
             _ => continue,
         };
@@ -79,7 +81,8 @@ fn nearest(existing: &[(String, Location)], path: &str) -> Option<Location> {
 
 /// Fails if a new volume for `path` would lack the data that is stored for a path inside it.
 fn check_not_hidden(path: &ProjectPath, existing: &[(String, Location)]) -> Result<(), Errors> {
-    let Some((inner, _)) = existing.iter().find(|(inner, _)| below(&path.path, inner).is_some()) else {
+    let Some((inner, _)) = existing.iter().find(|(inner, _)| below(&path.path, inner).is_some())
+    else {
         return Ok(());
     };
     Err(Errors::from(path.diagnostic(format!(
@@ -91,7 +94,9 @@ fn check_not_hidden(path: &ProjectPath, existing: &[(String, Location)]) -> Resu
 
 impl Location {
     fn join(mut self, rest: &str) -> Self {
-        let (Self::Volume { subpath: path, .. } | Self::Snapshot { subpath: path, .. } | Self::Host { path, .. }) = &mut self;
+        let (Self::Volume { subpath: path, .. }
+        | Self::Snapshot { subpath: path, .. }
+        | Self::Host { path, .. }) = &mut self;
         if !path.is_empty() && !rest.is_empty() {
             path.push('/');
         }
@@ -129,8 +134,13 @@ impl<S: ProjectSource> Finder<'_, S> {
             }
         }
         let previous = self.cluster.previous.iter().filter(|old| !old.read_only);
-        found.extend(previous.filter_map(|old| Some((absolute(self.dir, &old.path), self.location_of(old)?))));
-        found.extend(written.iter().filter_map(|path| Some((path.path.clone(), self.by_user(path)?))));
+        found.extend(
+            previous
+                .filter_map(|old| Some((absolute(self.dir, &old.path), self.location_of(old)?))),
+        );
+        found.extend(
+            written.iter().filter_map(|path| Some((path.path.clone(), self.by_user(path)?))),
+        );
         // A node mounts its own checkout, and the managers check that this leaves no data behind.
         if self.cluster.home.is_some() || self.cluster.relocates {
             found.retain(|(_, location)| !matches!(location, Location::Host { .. }));
@@ -152,7 +162,8 @@ impl<S: ProjectSource> Finder<'_, S> {
         let service = &service_of(&self.stack.spec, path)?.name;
         let is_outside = below(self.dir, &path.path).is_none();
         let mut previous = self.cluster.previous.iter().filter(|old| !old.read_only);
-        if let Some(old) = previous.find(|old| old.service == *service && old.target == path.target) {
+        if let Some(old) = previous.find(|old| old.service == *service && old.target == path.target)
+        {
             // Within the project directory, another path is a deliberate change.
             return self.location_of(old).filter(|_| is_outside || old.path.starts_with('/'));
         }
@@ -162,7 +173,8 @@ impl<S: ProjectSource> Finder<'_, S> {
             let is_seeded = record.name.starts_with(&self.volume_prefix());
             is_in_use(record) && (record.name.starts_with('/') || is_outside && is_seeded)
         });
-        let uses = candidates.flat_map(|record| record.users.iter().map(move |user| (record, user)));
+        let uses =
+            candidates.flat_map(|record| record.users.iter().map(move |user| (record, user)));
         let ranked = uses.filter_map(|(record, user)| {
             let is_same = user.service == *service && user.target == path.target;
             let has_name = record.name.ends_with(&suffix);
@@ -212,7 +224,8 @@ impl<S: ProjectSource> Finder<'_, S> {
         let mut hasher = HashWriter(Sha256::new());
         self.source.archive(self.stack, path, false)?(&mut hasher)?;
         let name = format!("{}.{}", self.volume_name(path), hex(&hasher.0.finalize()[..6]));
-        let seed = (!self.has_volume(&name)).then(|| Seed { volume: name.clone(), path: path.to_owned() });
+        let seed =
+            (!self.has_volume(&name)).then(|| Seed { volume: name.clone(), path: path.to_owned() });
         Ok((Location::Snapshot { name, subpath: self.subpath(path) }, seed))
     }
 }

@@ -10,7 +10,12 @@ use shoal_proto::v1::{
 use super::is_mount_of;
 
 /// Rewrites the mount of `path` as `record` says. A copy without `files` is already in the cluster.
-pub(super) fn apply(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: Option<&FileTree>) {
+pub(super) fn apply(
+    spec: &mut StackSpec,
+    path: &ProjectPath,
+    record: &SourceMount,
+    files: Option<&FileTree>,
+) {
     if !record.volume.is_empty() {
         mount_volume(spec, path, record);
     } else if !record.host_path.is_empty() {
@@ -31,7 +36,9 @@ fn bind_to_node(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount) 
         mount.node_id.clone_from(&record.node_id);
     }
     if !record.digest.is_empty() {
-        container.annotations.insert(format!("shoal.mounted:{}", path.target), record.digest.clone());
+        container
+            .annotations
+            .insert(format!("shoal.mounted:{}", path.target), record.digest.clone());
     }
 }
 

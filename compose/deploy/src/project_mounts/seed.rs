@@ -4,7 +4,9 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::time::Duration;
 
 use shoal_compose::Stack;
-use shoal_proto::v1::{StartVolumeImportRequest, VolumeChunk, VolumeOperation, VolumeOperationRequest, VolumePhase};
+use shoal_proto::v1::{
+    StartVolumeImportRequest, VolumeChunk, VolumeOperation, VolumeOperationRequest, VolumePhase,
+};
 use shoal_rpc::client::Client;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -76,7 +78,10 @@ impl Seed {
 }
 
 /// Waits until an operation has ended, also across a change of leader.
-async fn wait(client: &mut Client, request: VolumeOperationRequest) -> Result<VolumeOperation, Status> {
+async fn wait(
+    client: &mut Client,
+    request: VolumeOperationRequest,
+) -> Result<VolumeOperation, Status> {
     loop {
         match client.control.get_volume_operation(request.clone()).await {
             Err(status) if status.code() == Code::Unavailable => {}

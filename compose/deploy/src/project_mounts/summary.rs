@@ -38,8 +38,12 @@ pub(super) fn summarize(
             }
             (Delivery::Stored(location), _) => {
                 let (notice, place) = match location {
-                    Location::Volume { name, .. } => (MountNotice::InVolume, format!("volume {name}")),
-                    Location::Snapshot { name, .. } => (MountNotice::CopiedToVolume, format!("volume {name}")),
+                    Location::Volume { name, .. } => {
+                        (MountNotice::InVolume, format!("volume {name}"))
+                    }
+                    Location::Snapshot { name, .. } => {
+                        (MountNotice::CopiedToVolume, format!("volume {name}"))
+                    }
                     Location::Host { path, .. } => (MountNotice::KeptOnNode, path.clone()),
                 };
                 add(notice, format!("{source} is {place}"), &service.name);

@@ -9,7 +9,14 @@ static NO_SERVICES: BTreeMap<String, ServiceSpec> = BTreeMap::new();
 
 fn cluster() -> Cluster<'static> {
     let home = Some(LocalNode { id: "id1".to_owned(), name: "n1".to_owned() });
-    Cluster { home, is_single_node: false, deployed: &NO_SERVICES, records: Vec::new(), previous: &[], relocates: false }
+    Cluster {
+        home,
+        is_single_node: false,
+        deployed: &NO_SERVICES,
+        records: Vec::new(),
+        previous: &[],
+        relocates: false,
+    }
 }
 
 /// Delivers a stack with one service per `(deploy settings, mounts)`.
@@ -107,14 +114,25 @@ fn existing_data_is_used_wherever_the_project_is_deployed_from() {
     let record = |name: &str| ClusterVolume {
         name: name.to_owned(),
         state: VolumeState::Ready.into(),
-        users: vec![VolumeUser { service: service.clone(), target: target.clone(), former: true, slots: Vec::new() }],
+        users: vec![VolumeUser {
+            service: service.clone(),
+            target: target.clone(),
+            former: true,
+            slots: Vec::new(),
+        }],
         ..ClusterVolume::default()
     };
     let remote = Cluster { home: None, records: vec![record("/srv/shop/dir")], ..cluster() };
-    assert_eq!(sources(&remote, &["./dir:/d", "./dir/file:/f"]), ["/srv/shop/dir:", "/srv/shop/dir/file:"]);
+    assert_eq!(
+        sources(&remote, &["./dir:/d", "./dir/file:/f"]),
+        ["/srv/shop/dir:", "/srv/shop/dir/file:"]
+    );
     assert_eq!(sources(&remote, &["./dir:/moved"]), ["/srv/shop/dir:"]);
     assert!(run(&remote, &[("", "./dir:/d"), ("", ".:/all")]).is_err(), "must not hide ./dir");
-    assert_eq!(sources(&Cluster { relocates: true, ..remote }, &["./dir:/d"]), ["shop_project-dir:"]);
+    assert_eq!(
+        sources(&Cluster { relocates: true, ..remote }, &["./dir:/d"]),
+        ["shop_project-dir:"]
+    );
 
     let local = Cluster { records: vec![record("shop_project-dir")], ..cluster() };
     assert_eq!(sources(&local, &["./dir/file:/f"]), ["shop_project-dir:file"]);

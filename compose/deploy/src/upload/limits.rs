@@ -1,5 +1,4 @@
-//! Bounds the memory and CPU time of uploads. The parser has its own limits on nesting and
-//! expansion, and the gRPC server limits a request to 4 MiB.
+//! Bounds the number and size of uploads. The gRPC server also limits a request to 4 MiB.
 
 use std::sync::Arc;
 
@@ -39,7 +38,8 @@ impl Default for Admission {
 impl Admission {
     /// Waits until another upload may be processed. Fails if the queue is full.
     pub(super) async fn enter(&self) -> Result<[OwnedSemaphorePermit; 2], Status> {
-        let busy = || Status::resource_exhausted("too many projects are being processed; try again");
+        let busy =
+            || Status::resource_exhausted("too many projects are being processed; try again");
         let admitted = Arc::clone(&self.admitted).try_acquire_owned().map_err(|_| busy())?;
         Ok([admitted, Arc::clone(&self.active).acquire_owned().await.map_err(|_| busy())?])
     }

@@ -1,7 +1,5 @@
 //! Parses an upload and completes it from the deployed stack.
 
-use std::sync::Arc;
-
 use shoal_compose::{Errors, Stack};
 use shoal_proto::v1::{BuildDone, ComposeProject, StackSource};
 use shoal_rpc::client::Client;
@@ -10,6 +8,7 @@ use tonic::Status;
 
 use super::limits::{self, Admission};
 use super::source::Upload;
+use super::trial;
 use crate::stored_source::fingerprint;
 use crate::{DeployError, DeployState, build};
 
@@ -17,7 +16,7 @@ use crate::{DeployError, DeployState, build};
 const DIRECTORY: &str = "/uploaded-project";
 /// `StackSpec::source` of a stack that has no other.
 const SOURCE_ID: &str = "upload";
-/// Stack size of the parser's thread. Nested includes, `extends` and YAML all recurse.
+/// Stack size of the parser's thread. It must exceed the stack size of the trial.
 const PARSER_STACK_BYTES: usize = 32 << 20;
 
 /// Keeps parsing to one core.
@@ -32,19 +31,23 @@ pub(super) struct Loaded {
 
 /// An admitted upload.
 pub(super) struct Loader {
-    project: Arc<ComposeProject>,
+    project: ComposeProject,
     /// The source of the deployed stack, once its name is known.
     deployed: StackSource,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
 impl Loader {
-    pub(super) async fn new(admission: &Admission, project: Option<ComposeProject>) -> Result<Self, Status> {
+    pub(super) async fn new(
+        admission: &Admission,
+        project: Option<ComposeProject>,
+    ) -> Result<Self, Status> {
         let project = project.filter(|project| !project.files.is_empty());
-        let project = project.ok_or_else(|| Status::invalid_argument("the project has no files"))?;
+        let project =
+            project.ok_or_else(|| Status::invalid_argument("the project has no files"))?;
         limits::check_project(&project)?;
         Ok(Self {
-            project: Arc::new(project),
+            project,
             deployed: StackSource { directory: DIRECTORY.to_owned(), ..StackSource::default() },
             _permits: admission.enter().await?,
         })
@@ -56,44 +59,46 @@ impl Loader {
     }
 
     /// Loads the project as the stack `name`, or under its own name if `name` is empty.
-    pub(super) async fn load(&mut self, client: &Client, mut name: String) -> Result<Loaded, DeployError> {
+    pub(super) async fn load(
+        &mut self,
+        client: &Client,
+        mut name: String,
+    ) -> Result<Loaded, DeployError> {
         if name.is_empty() {
-            name = self.parse(|upload| Ok(crate::load(&upload, None)?.spec.name)).await?;
+            name = self.parse(String::new()).await?.1.spec.name;
         }
         let state = DeployState::fetch(client.clone(), name.clone()).await?;
-        if let Some(deployed) = state.stack.source.as_ref().filter(|one| one.directory.starts_with('/')) {
+        if let Some(deployed) =
+            state.stack.source.as_ref().filter(|one| one.directory.starts_with('/'))
+        {
             limits::check_path(&deployed.directory)?;
             self.deployed = deployed.clone();
         }
-        let parsed = self.parse(move |mut upload| {
-            let mut stack = upload.load(&name)?;
-            limits::check_stack(&stack)?;
-            crate::read_files(&upload, &mut stack)?;
-            keep_built_images(&mut stack, &upload.deployed)?;
-            // The upload is a new version of the deployed files, so it removes what it deletes.
-            stack.spec.source = match state.stack.source_id.as_str() {
-                "" => SOURCE_ID.to_owned(),
-                id => id.to_owned(),
-            };
-            Ok(Loaded { upload, stack, state })
-        });
-        parsed.await
+        let (upload, mut stack) = self.parse(name).await?;
+        crate::read_files(&upload, &mut stack)?;
+        keep_built_images(&mut stack, &upload.deployed)?;
+        // The upload is a new version of the deployed files, so it removes what it deletes.
+        stack.spec.source = match state.stack.source_id.as_str() {
+            "" => SOURCE_ID.to_owned(),
+            id => id.to_owned(),
+        };
+        Ok(Loaded { upload, stack, state })
     }
 
-    /// Runs `work` on a thread of its own, so that it cannot delay other calls.
-    async fn parse<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(Upload) -> Result<T, DeployError> + Send + 'static,
-    ) -> Result<T, DeployError> {
+    /// Parses the project on a thread of its own, so that it cannot delay other calls.
+    async fn parse(&self, name: String) -> Result<(Upload, Stack), DeployError> {
         let permit = PARSER.acquire().await;
-        let (project, deployed) = (Arc::clone(&self.project), self.deployed.clone());
+        let source = StackSource { project: Some(self.project.clone()), ..self.deployed.clone() };
         let (sender, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("compose".to_owned());
         let started = thread.stack_size(PARSER_STACK_BYTES).spawn(move || {
-            drop(sender.send(Upload::new(&project, deployed).and_then(work)));
+            let tried = trial::check(&name, &source).map_err(DeployError::from);
+            drop(sender.send(tried.and_then(|()| Upload::parse(&name, source))));
             drop(permit);
         });
-        started.map_err(|error| Status::resource_exhausted(format!("cannot start the parser: {error}")))?;
+        started.map_err(|error| {
+            Status::resource_exhausted(format!("cannot start the parser: {error}"))
+        })?;
         result.await.map_err(|_| Status::internal("the parser failed"))?
     }
 }

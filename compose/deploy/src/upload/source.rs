@@ -8,7 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use prost::Message;
 use shoal_compose::{Diagnostic, LoadOptions, ServiceBuild, SourceFile, Stack, clean_path, dotenv};
 use shoal_proto::v1::file_entry::Content;
-use shoal_proto::v1::{ComposeProject, FileEntry, FileTree, ProjectFile, RegistryAuth, SourceMount, StackSource};
+use shoal_proto::v1::{
+    ComposeProject, FileEntry, FileTree, ProjectFile, RegistryAuth, SourceMount, StackSource,
+};
 use tonic::Status;
 
 use super::limits::{self, MAX_READ_BYTES};
@@ -31,7 +33,17 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    pub(super) fn new(project: &ComposeProject, deployed: StackSource) -> Result<Self, DeployError> {
+    /// Parses the project in `source` as the stack `name`, or under its own name if that is empty.
+    pub(super) fn parse(name: &str, mut source: StackSource) -> Result<(Self, Stack), DeployError> {
+        let mut upload = Self::new(&source.project.take().unwrap_or_default(), source)?;
+        let stack = crate::load(&upload, Some(name).filter(|name| !name.is_empty()))?;
+        limits::check_stack(&stack)?;
+        let read = stack.texts.keys().chain(upload.compose_files.iter().map(|file| &file.path));
+        upload.texts = read.map(|path| clean_path(path)).collect();
+        Ok((upload, stack))
+    }
+
+    fn new(project: &ComposeProject, deployed: StackSource) -> Result<Self, DeployError> {
         let dir = deployed.directory.clone();
         let mut upload = Self {
             deployed,
@@ -44,7 +56,9 @@ impl Upload {
         };
         for file in &project.files {
             if upload.files.insert(absolute(&dir, &file.path), file.clone()).is_some() {
-                return Err(Status::invalid_argument(format!("duplicate file {:?}", file.path)).into());
+                return Err(
+                    Status::invalid_argument(format!("duplicate file {:?}", file.path)).into()
+                );
             }
         }
         let first = project.files.first().filter(|_| project.compose_files.is_empty());
@@ -54,7 +68,9 @@ impl Upload {
             upload.compose_files.push(SourceFile::new(path, text));
         }
         upload.read_env_file(&absolute(&dir, ENV_FILE))?;
-        if let (true, Some(list)) = (upload.profiles.is_empty(), upload.variables.get("COMPOSE_PROFILES")) {
+        if let (true, Some(list)) =
+            (upload.profiles.is_empty(), upload.variables.get("COMPOSE_PROFILES"))
+        {
             let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
             limits::check_profiles(names.clone().count())?;
             upload.profiles = names.map(str::to_owned).collect();
@@ -76,14 +92,6 @@ impl Upload {
         Ok(())
     }
 
-    /// Parses the project as the stack `name`.
-    pub(super) fn load(&mut self, name: &str) -> Result<Stack, DeployError> {
-        let stack = crate::load(self, Some(name))?;
-        let read = stack.texts.keys().chain(self.compose_files.iter().map(|file| &file.path));
-        self.texts = read.map(|path| clean_path(path)).collect();
-        Ok(stack)
-    }
-
     fn deployed_mount(&self, path: &str) -> Option<&SourceMount> {
         let path = relative(&self.deployed.directory, path);
         self.deployed.mounts.iter().find(|mount| mount.path == path)
@@ -91,7 +99,10 @@ impl Upload {
 
     fn charge(&self, bytes: usize) -> io::Result<()> {
         match self.bytes_read.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_READ_BYTES {
-            true => Err(io::Error::other(format!("the project reads more than {} MiB", MAX_READ_BYTES >> 20))),
+            true => Err(io::Error::other(format!(
+                "the project reads more than {} MiB",
+                MAX_READ_BYTES >> 20
+            ))),
             false => Ok(()),
         }
     }
@@ -122,10 +133,15 @@ impl Upload {
         for (name, file) in files {
             let parents = name.match_indices('/').map(|(end, _)| &name[..end]).chain([""]);
             for (name, file) in parents.map(|parent| (parent, None)).chain([(name, Some(file))]) {
-                self.charge(size_of::<FileEntry>() + name.len() + file.map_or(0, |file| file.content.len()))?;
+                self.charge(
+                    size_of::<FileEntry>() + name.len() + file.map_or(0, |file| file.content.len()),
+                )?;
                 let mode = if file.is_none_or(|file| file.executable) { 0o755 } else { 0o644 };
                 let content = file.map(|file| Content::Data(file.content.clone()));
-                entries.insert(name, FileEntry { path: name.into(), mode, content, ..FileEntry::default() });
+                entries.insert(
+                    name,
+                    FileEntry { path: name.into(), mode, content, ..FileEntry::default() },
+                );
             }
         }
         Ok(entries.into_values().collect())
@@ -186,13 +202,15 @@ impl ProjectSource for Upload {
     }
 
     fn read_tree(&self, _: &Stack, path: &str) -> Result<FileTree, TreeError> {
-        let entries = self.entries(path).map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
+        let entries =
+            self.entries(path).map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
         let tree = FileTree { entries };
         if tree.encoded_len() > MAX_TREE_SIZE { Err(TreeError::TooLarge) } else { Ok(tree) }
     }
 
     fn archive(&self, _: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
-        let (entries, own_name) = (self.entries(path)?, path.rsplit('/').next().unwrap_or(path).to_owned());
+        let (entries, own_name) =
+            (self.entries(path)?, path.rsplit('/').next().unwrap_or(path).to_owned());
         let mtime = if with_times { UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() } else { 0 };
         Ok(Box::new(move |output| {
             let mut archive = tar::Builder::new(output);
@@ -209,7 +227,11 @@ impl ProjectSource for Upload {
                 header.set_mtime(mtime);
                 header.set_size(data.len() as u64);
                 let name = String::from_utf8_lossy(&entry.path);
-                archive.append_data(&mut header, if name.is_empty() { root } else { &*name }, &data[..])?;
+                archive.append_data(
+                    &mut header,
+                    if name.is_empty() { root } else { &*name },
+                    &data[..],
+                )?;
             }
             archive.finish()
         }))
@@ -242,7 +264,11 @@ impl ProjectSource for Upload {
         None
     }
 
-    fn open_builds(&self, _: &Stack, builds: &[&ServiceBuild]) -> Vec<Result<Job<()>, SourceError>> {
+    fn open_builds(
+        &self,
+        _: &Stack,
+        builds: &[&ServiceBuild],
+    ) -> Vec<Result<Job<()>, SourceError>> {
         builds.iter().map(|_| Err(not_uploaded().into())).collect()
     }
 }

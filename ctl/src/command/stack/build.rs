@@ -126,6 +126,14 @@ impl BuildOverrides {
     }
 }
 
+/// Whether built images get their tags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tagging {
+    Tagged,
+    /// Only the digests are needed. No tag moves, and no cache is exported.
+    Untagged,
+}
+
 /// Builds the images for a deploy and pins the services to their digests, so that unchanged images
 /// cause no update. Returns an exit code if the deploy must stop.
 pub(super) async fn before_deploy(
@@ -133,12 +141,17 @@ pub(super) async fn before_deploy(
     source: &ProjectInput,
     stack: &mut Stack,
     policy: BuildPolicy,
+    tagging: Tagging,
 ) -> anyhow::Result<Option<ExitCode>> {
     if policy == BuildPolicy::Never || stack.builds.is_empty() {
         return Ok(None);
     }
-    let jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
+    let mut jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
+    for job in jobs.iter_mut().filter(|_| tagging == Tagging::Untagged) {
+        job.spec.tags.clear();
+        job.spec.cache_to.clear();
+    }
     let style = style(stack, Style::Auto)?;
     match run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await? {
         Outcome::Done(results) => pin(stack, &tags, &results),

@@ -1,26 +1,30 @@
 //! Implements `ctl stack deploy`.
 
 use std::io::IsTerminal;
+use std::ops::ControlFlow;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use shoal_compose::Stack;
 use shoal_deploy::build::BuildPolicy;
-use shoal_deploy::{DeployOptions, awaited_services, deploy, pin_images, read_files};
-use shoal_proto::units::duration;
-use shoal_proto::v1::{AwaitedService, RemoveServiceRequest, RenamedService};
+use shoal_deploy::{DeployOptions, DeployState, deploy, pin_images, read_files};
+use shoal_proto::v1::{DeployStackResponse, RemoveServiceRequest, RollbackStackRequest};
 
-use super::build::before_deploy;
+use super::build::{Tagging, before_deploy};
 use super::files::{Files, LoadedStack};
 use super::project_source::report;
+use super::rollout::{WaitArgs, print_changes};
 use super::variables::is_on;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
-use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
+use crate::ui::rollout_progress::RolloutFailed;
+
+/// How long a build may take before the state that was read during it is read again.
+const MAX_STATE_AGE: Duration = Duration::from_secs(30);
 
 /// Deploy or update a stack from a compose file and wait for it to converge.
 ///
@@ -79,21 +83,16 @@ pub(crate) struct Deploy {
     #[command(flatten)]
     volume_replicas: VolumeReplicasFlag,
 
-    /// Exit immediately instead of waiting for the services to converge
-    #[arg(short, long)]
-    detach: bool,
+    /// Fail unless the stack is at this revision; 0 requires a new stack
+    #[arg(long, value_name = "N")]
+    expected_revision: Option<u64>,
 
-    /// Suppress progress output
-    #[arg(short, long)]
-    quiet: bool,
+    /// Roll the whole stack back if it fails to converge or the timeout expires
+    #[arg(long, conflicts_with = "detach")]
+    rollback_on_failure: bool,
 
-    /// Maximum time to wait; 0 waits indefinitely
-    #[arg(long, default_value = "5m", value_parser = duration::parse)]
-    timeout: Duration,
-
-    /// Time that all tasks must stay running for the deploy to succeed
-    #[arg(long, default_value = "1s", value_parser = duration::parse)]
-    monitor: Duration,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// When to resolve an image tag to a digest.
@@ -128,6 +127,38 @@ impl Deploy {
         let mut loaded = self.files.stack(self.name.as_deref())?;
         read_files(&loaded.source, &mut loaded.stack)?;
         Ok(loaded)
+    }
+
+    /// Builds the images and reads the cluster's state. Breaks with an exit code if interrupted.
+    pub(super) async fn prepare(
+        &self,
+        client: &mut Client,
+        LoadedStack { source, stack }: &mut LoadedStack,
+        tagging: Tagging,
+    ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
+        let options = DeployOptions {
+            resolve: self.resolve_image.into(),
+            prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
+            relocate_paths: self.relocate_paths,
+            volume_replicas: self.volume_replicas.choice(),
+            send_credentials: self.with_registry_auth,
+            expected_revision: self.expected_revision,
+        };
+        stack.spec.source = source.source(client.is_remote)?;
+        let (name, started) = (stack.spec.name.clone(), Instant::now());
+        let fetch = DeployState::fetch(client.clone(), name.clone());
+        let build = async {
+            let built = before_deploy(client, source, stack, self.when_to_build(), tagging).await;
+            (built, started.elapsed())
+        };
+        let (mut state, (built, build_time)) = tokio::join!(fetch, build);
+        if let Some(code) = built? {
+            return Ok(ControlFlow::Break(code));
+        }
+        if build_time > MAX_STATE_AGE {
+            state = DeployState::fetch(client.clone(), name).await;
+        }
+        Ok(ControlFlow::Continue((state?, options)))
     }
 
     fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {
@@ -169,48 +200,57 @@ enum OrphanPolicy {
 pub(super) async fn run(
     client: &mut Client,
     args: &Deploy,
-    LoadedStack { source, mut stack }: LoadedStack,
+    mut loaded: LoadedStack,
 ) -> anyhow::Result<ExitCode> {
-    let orphan_policy = args.orphan_policy(&stack)?;
-    if let Some(code) = before_deploy(client, &source, &mut stack, args.when_to_build()).await? {
-        return Ok(code);
-    }
-    let options = DeployOptions {
-        resolve: args.resolve_image.into(),
-        prune: orphan_policy == OrphanPolicy::Remove,
-        relocate_paths: args.relocate_paths,
-        volume_replicas: args.volume_replicas.choice(),
-        send_credentials: args.with_registry_auth,
+    let (state, options) = match args.prepare(client, &mut loaded, Tagging::Tagged).await? {
+        ControlFlow::Continue(prepared) => prepared,
+        ControlFlow::Break(code) => return Ok(code),
     };
-    let deployed =
-        deploy(client, &source, &mut stack, options, &output::note).await.map_err(report)?;
-    output::warnings(&deployed.warnings);
-    for (verb, services) in [
-        ("Creating", &deployed.created),
-        ("Updating", &deployed.updated),
-        ("Removing", &deployed.removed),
-    ] {
-        for service in services {
-            output::line(format!("{verb} service {service}"))?;
-        }
-    }
-    for RenamedService { from, to } in &deployed.renamed {
-        output::line(format!("Renaming service {from} to {to}"))?;
-    }
-    if orphan_policy == OrphanPolicy::Prompt {
+    let LoadedStack { source, mut stack } = loaded;
+    let deployed = deploy(client, &source, &mut stack, &state, options, &output::note)
+        .await
+        .map_err(report)?;
+    print_changes(&deployed)?;
+    if args.orphan_policy(&stack)? == OrphanPolicy::Prompt {
         prompt_remove_orphans(client, &deployed.orphaned_services).await?;
     }
-    if args.detach {
-        return Ok(ExitCode::SUCCESS);
+    match args.wait.wait(client, &deployed).await {
+        Err(error) if args.rollback_on_failure && error.is::<RolloutFailed>() => {
+            output::print_error(&error);
+            undo(client, &args.wait, stack.spec.name, &deployed).await
+        }
+        Ok(code) if code == ExitCode::SUCCESS => {
+            deployed.urls.iter().try_for_each(output::line)?;
+            Ok(code)
+        }
+        waited => waited,
     }
-    let since = deployed.stack.as_ref().and_then(|stack| stack.meta.as_ref()?.updated_at);
-    let deployed = awaited_services(&stack, &deployed);
-    let timeout = (!args.timeout.is_zero()).then_some(args.timeout);
-    let wait_options = WaitOptions { timeout, monitor: args.monitor, quiet: args.quiet };
-    // A paused update fails the deploy even if it started earlier, because the service does not
-    // match the file.
-    let awaited = |service| AwaitedService { paused: false, ..awaited(service, since) };
-    wait_for_rollout(client, deployed.map(awaited).collect(), wait_options).await
+}
+
+/// Rolls back a failed deploy, unless another deploy has followed it.
+async fn undo(
+    client: &mut Client,
+    wait: &WaitArgs,
+    stack: String,
+    deployed: &DeployStackResponse,
+) -> anyhow::Result<ExitCode> {
+    let revision = deployed.previous_revision;
+    if revision == 0 {
+        bail!("nothing to roll back: stack {stack} is new, or this deploy did not change it");
+    }
+    let request = RollbackStackRequest {
+        stack: stack.clone(),
+        revision,
+        expected_revision: deployed.stack.as_ref().map(|stack| stack.revision),
+        dry_run: false,
+        after_failure: true,
+    };
+    match wait.roll_back(client, request).await? {
+        code if code == ExitCode::SUCCESS => {
+            bail!("the deploy failed; {stack} was rolled back to revision {revision}")
+        }
+        interrupted => Ok(interrupted),
+    }
 }
 
 /// Prompts to remove orphaned services, or only warns if stdin is not a terminal.

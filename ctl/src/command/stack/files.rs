@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
+use super::source_id;
 use super::variables::{self, Variables};
 use super::writable_dirs::project;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
@@ -103,18 +104,14 @@ impl ProjectInput {
         move |path| read_referenced(path, &untrusted)
     }
 
-    /// Identifies the deploy source by hostname, canonical file paths and profiles. Profiles are
-    /// included so that services of other profiles do not count as deleted. Returns an empty string
-    /// for stdin.
-    pub(crate) fn source(&self) -> anyhow::Result<String> {
+    /// Identifies the deploy source by its files and profiles. Profiles are included so that
+    /// services of other profiles do not count as deleted. Returns an empty string for stdin.
+    pub(crate) fn source(&self, is_remote: bool) -> anyhow::Result<String> {
         if self.sources.iter().any(|file| file.path == "-") {
             return Ok(String::new());
         }
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
-        let mut source = host.trim_end().to_owned();
-        for file in &self.sources {
-            source += &format!(":{}", std::fs::canonicalize(&file.path)?.display());
-        }
+        let files = self.sources.iter().map(|file| std::fs::canonicalize(&file.path));
+        let mut source = source_id::of(&files.collect::<io::Result<Vec<_>>>()?, is_remote);
         let profiles: BTreeSet<_> = self.profiles.iter().collect();
         profiles.into_iter().for_each(|profile| source += &format!("#{profile}"));
         Ok(source)
@@ -130,9 +127,8 @@ impl Files {
     /// Loads the files as a deployable stack. Warnings go to stderr.
     pub(super) fn stack(&self, name: Option<&str>) -> anyhow::Result<LoadedStack> {
         let opened = self.open()?;
-        let mut stack = shoal_deploy::load(&opened, name)?;
+        let stack = shoal_deploy::load(&opened, name)?;
         opened.warn(&stack.warnings);
-        stack.spec.source = opened.source()?;
         Ok(LoadedStack { source: opened, stack })
     }
 
@@ -396,7 +392,7 @@ mod tests {
                 profiles: profiles.iter().map(|profile| (*profile).to_owned()).collect(),
                 reported: Vec::new(),
             };
-            opened.source().unwrap()
+            opened.source(false).unwrap()
         };
         let path = |name: &str| {
             let path = dir.path().join(name);

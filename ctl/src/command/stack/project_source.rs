@@ -1,5 +1,6 @@
 //! The [`ProjectSource`] for a project on the local disk.
 
+mod archive;
 pub(super) mod build_job;
 mod file_tree;
 
@@ -9,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_deploy::{DeployError, ProjectSource, SourceError, TreeError};
+use shoal_deploy::{ArchiveWriter, DeployError, ProjectSource, SourceError, TreeError};
 use shoal_proto::v1::{FileTree, RegistryAuth};
 
 use super::files::ProjectInput;
@@ -69,6 +70,12 @@ impl ProjectSource for ProjectInput {
             return Err(TreeError::InVolume);
         }
         file_tree::read(&found)
+    }
+
+    fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
+        let (path, mounts) = (Path::new(path), WritableMounts::from_stack(stack));
+        let found = mounts.untrusted_dirs().resolve(path, ResolveMode::Follow)?;
+        archive::open(&found, path.file_name().unwrap_or_default().into(), with_times)
     }
 
     fn writing_service(&self, stack: &Stack, path: &str) -> Option<String> {

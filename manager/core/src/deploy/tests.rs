@@ -629,7 +629,7 @@ fn keys_with_same_name_must_define_same_object() {
         }),
         external: false,
         data: data.to_vec(),
- keep_data: false,
+        keep_data: false,
     };
     spec.payloads = vec![config("one", b"same"), config("two", b"same")];
     deploy(&mut cluster, &spec).unwrap();

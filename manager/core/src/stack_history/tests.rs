@@ -58,7 +58,9 @@ fn rollback_restores_the_secret_and_keeps_tasks_that_still_have_it() {
     deploy(&mut cluster, &with_secret("old"));
     deploy(&mut cluster, &with_secret("new"));
     let first = revisions(&cluster).remove(0);
-    cluster.commit(|store, context, changes| roll_back(store, &first, false, context, changes).unwrap());
+    cluster.commit(|store, context, changes| {
+        roll_back(store, &first, false, context, changes).unwrap()
+    });
     let secret = cluster.store.newest_payload(PayloadKind::Secret, "app_key").unwrap();
     assert_eq!(&*secret.data, b"old");
     assert_eq!(cluster.store.service_by_name("app_web").unwrap().spec_version, 1);

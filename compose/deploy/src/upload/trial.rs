@@ -1,0 +1,65 @@
+//! Parses an upload in a child process with resource limits, before the agent parses it itself.
+//!
+//! Compose has many ways to multiply its input, and a panic or stack overflow would abort the
+//! manager. Parsing is deterministic, so a project that passes the trial is safe to parse again.
+
+use std::io::{self, Read, Write};
+use std::process::{Command, Stdio};
+
+use prost::Message;
+use rustix::process::{Resource, Rlimit, setrlimit};
+use shoal_proto::v1::StackSource;
+use tonic::Status;
+
+use super::source::Upload;
+
+/// The argument with which the current executable must call [`run`].
+pub const SUBCOMMAND: &str = "compose-trial";
+
+const MAX_MEMORY_BYTES: u64 = 192 << 20;
+const MAX_CPU_SECONDS: u64 = 5;
+const STACK_BYTES: usize = 8 << 20;
+
+/// Parses the upload on stdin, and discards the result.
+///
+/// # Errors
+/// Fails if the limits cannot be set or the input cannot be read.
+pub fn run() -> io::Result<()> {
+    let limits =
+        [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Cpu, MAX_CPU_SECONDS), (Resource::Core, 0)];
+    for (resource, limit) in limits {
+        setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
+    }
+    let mut input = Vec::new();
+    io::stdin().read_to_end(&mut input)?;
+    let mut rest = input.as_slice();
+    let name = String::decode_length_delimited(&mut rest)?;
+    let source = StackSource::decode(rest)?;
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let parser = thread.spawn(move || drop(Upload::parse(&name, source)))?;
+    parser.join().map_err(|_| io::Error::other("the parser panicked"))
+}
+
+/// Blocks until a child process has parsed the upload within the limits.
+pub(super) fn check(name: &str, source: &StackSource) -> Result<(), Status> {
+    let failed =
+        |error: io::Error| Status::resource_exhausted(format!("cannot run the parser: {error}"));
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg(SUBCOMMAND)
+        .env_clear()
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let mut child = command.spawn().map_err(failed)?;
+    let input = [name.to_owned().encode_length_delimited_to_vec(), source.encode_to_vec()].concat();
+    let is_sent = child.stdin.take().is_some_and(|mut stdin| stdin.write_all(&input).is_ok());
+    match child.wait().map_err(failed)?.success() && is_sent {
+        true => Ok(()),
+        false => Err(Status::invalid_argument(format!(
+            "the project is too complex: it must load within {} MiB of memory and \
+             {MAX_CPU_SECONDS} s of CPU time",
+            MAX_MEMORY_BYTES >> 20
+        ))),
+    }
+}

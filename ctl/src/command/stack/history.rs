@@ -1,0 +1,138 @@
+//! Implements `ctl stack history` and `ctl stack rollback`.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, value_parser};
+use shoal_docker::object;
+use shoal_proto::v1::{
+    GetStackRequest, GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest,
+    StackRevisionSummary,
+};
+
+use super::plan::{print_diff, print_plan};
+use super::rollout::WaitArgs;
+use crate::client::Client;
+use crate::ui::listing::{ListArgs, Row, Table};
+use crate::ui::{output, time};
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("Revision", "REVISION"),
+        ("Created", "CREATED"),
+        ("Author", "BY"),
+        ("Origin", "ORIGIN"),
+        ("Changes", "CHANGES"),
+    ],
+    shown: &["Revision", "Created", "Author", "Origin", "Changes"],
+};
+
+/// List a stack's revisions, or show the changes or the source of one.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  ctl stack history shop\n  ctl stack history shop --revision 3\n  ctl stack history shop --source"
+)]
+pub(crate) struct History {
+    /// Stack name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    stack: String,
+    /// Show the changes that this revision made
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..), conflicts_with_all = ["format", "quiet"])]
+    revision: Option<u64>,
+    /// Print the compose files of the latest revision, or of --revision
+    #[arg(long, conflicts_with_all = ["format", "quiet"])]
+    source: bool,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+impl History {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        if self.source || self.revision.is_some() {
+            return self.show(client).await.map(|()| ExitCode::SUCCESS);
+        }
+        let request = ListStackRevisionsRequest { stack: self.stack, limit: 0 };
+        let mut revisions =
+            client.stacks.list_stack_revisions(request).await?.into_inner().revisions;
+        revisions.reverse();
+        let rows: Vec<Row> = revisions.iter().map(row).collect();
+        self.list.print(TABLE, &rows, &revisions)?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn show(self, client: &mut Client) -> anyhow::Result<()> {
+        let request = GetStackRevisionRequest {
+            stack: self.stack,
+            revision: self.revision.unwrap_or(0),
+            compare_to: 0,
+        };
+        let found = client.stacks.get_stack_revision(request).await?.into_inner();
+        if !self.source {
+            print_diff(&found.changes)?;
+            return output::line(match found.compared_to {
+                0 => "Compared with an empty stack.".to_owned(),
+                number => format!("Compared with revision {number}."),
+            });
+        }
+        let project = found.project.context("no compose source is stored for this revision")?;
+        for file in project.files.iter().filter(|file| project.compose_files.contains(&file.path)) {
+            if project.compose_files.len() > 1 {
+                output::line(format!("--- # {}", file.path))?;
+            }
+            output::lines(&String::from_utf8_lossy(&file.content))?;
+        }
+        Ok(())
+    }
+}
+
+fn row(revision: &StackRevisionSummary) -> Row {
+    let fields = object! {
+        "Revision": revision.number.to_string(),
+        "Created": time::ago(revision.created_at.as_ref()),
+        "Author": revision.author.as_ref().map_or("", |author| author.user.as_str()),
+        "Origin": &revision.origin,
+        "Changes": &revision.description,
+    };
+    Row::new(revision.number.to_string(), fields)
+}
+
+/// Restore a stack's services, images, configs and secrets from an earlier revision.
+///
+/// Services that the revision does not have are removed. Data in volumes is not restored.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  ctl stack rollback shop\n  ctl stack rollback shop --to 3 --dry-run"
+)]
+pub(crate) struct Rollback {
+    /// Stack name
+    stack: String,
+    /// Revision to restore [default: the previous revision]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    to: Option<u64>,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+impl Rollback {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        // With an explicit revision, a request that is repeated after a failover cannot undo itself.
+        let found = client.stacks.get_stack(GetStackRequest { stack: self.stack.clone() }).await?;
+        let previous = found.into_inner().stack.map_or(0, |stack| stack.revision.saturating_sub(1));
+        let request = RollbackStackRequest {
+            stack: self.stack,
+            revision: self.to.unwrap_or(previous),
+            dry_run: self.dry_run,
+            ..RollbackStackRequest::default()
+        };
+        if !self.dry_run {
+            return self.wait.roll_back(client, request).await;
+        }
+        let planned = client.stacks.rollback_stack(request).await?.into_inner();
+        print_plan(&planned.plan.unwrap_or_default())?;
+        Ok(ExitCode::SUCCESS)
+    }
+}

@@ -1,0 +1,143 @@
+//! Implements `ctl stack plan`, and prints plans and diffs.
+
+use std::ops::ControlFlow;
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use shoal_proto::v1::{DiffAction, FieldDiff, ObjectDiff, StackPlan, TaskPlan};
+
+use super::build::Tagging;
+use super::deploy::Deploy;
+use super::files::LoadedStack;
+use super::project_source::report;
+use crate::client::Client;
+use crate::ui::output::{self, colored_line};
+
+/// Exit code for a plan with changes, as in `terraform plan -detailed-exitcode`.
+const EXIT_CHANGED: u8 = 2;
+/// Maximum number of task names per line.
+const MAX_LISTED_TASKS: usize = 8;
+const RED: u8 = 31;
+const GREEN: u8 = 32;
+const YELLOW: u8 = 33;
+
+/// Show what a deploy would change, without changing anything.
+///
+/// Takes the arguments of deploy. Images are built to see whether they have changed, but are not
+/// tagged. Secrets and environment values are hidden.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  ctl stack plan -f app.yml shop\n  ctl stack plan --exit-code --format json"
+)]
+pub(crate) struct Plan {
+    #[command(flatten)]
+    pub(super) deploy: Deploy,
+    /// Output format
+    #[arg(long, value_enum, default_value = "text")]
+    format: Format,
+    /// Exit with status 2 if there are changes
+    #[arg(long)]
+    exit_code: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+impl Plan {
+    pub(super) async fn run(
+        self,
+        client: &mut Client,
+        mut loaded: LoadedStack,
+    ) -> anyhow::Result<ExitCode> {
+        let (state, options) =
+            match self.deploy.prepare(client, &mut loaded, Tagging::Untagged).await? {
+                ControlFlow::Continue(prepared) => prepared,
+                ControlFlow::Break(code) => return Ok(code),
+            };
+        let LoadedStack { source, mut stack } = loaded;
+        let plan =
+            shoal_deploy::plan(client, &source, &mut stack, &state, options, &output::note).await;
+        let plan = plan.map_err(report)?;
+        match self.format {
+            Format::Text => print_plan(&plan)?,
+            Format::Json => output::document(&output::api(&plan))?,
+        }
+        let is_changed = self.exit_code && !plan.changes.is_empty();
+        Ok(if is_changed { ExitCode::from(EXIT_CHANGED) } else { ExitCode::SUCCESS })
+    }
+}
+
+pub(super) fn print_plan(plan: &StackPlan) -> anyhow::Result<()> {
+    output::warnings(&plan.warnings);
+    print_diff(&plan.changes)?;
+    if !plan.tasks.is_empty() {
+        output::line("Tasks:")?;
+        plan.tasks.iter().try_for_each(print_tasks)?;
+        output::line("")?;
+    }
+    if !plan.orphaned_services.is_empty() {
+        let names = plan.orphaned_services.join(", ");
+        output::line(format!("Not in the compose file, but kept without --prune: {names}"))?;
+    }
+    let stack = match plan.revision {
+        0 => format!("new stack {}", plan.stack),
+        revision => format!("{} at revision {revision}", plan.stack),
+    };
+    let actions = [DiffAction::Create, DiffAction::Update, DiffAction::Remove];
+    output::line(
+        match actions.map(|action| plan.changes.iter().filter(|one| one.action() == action).count())
+        {
+            [0, 0, 0] => format!("No changes to {stack}."),
+            [create, update, remove] => format!(
+                "Plan for {stack}: {create} to create, {update} to update, {remove} to remove."
+            ),
+        },
+    )
+}
+
+pub(super) fn print_diff(changes: &[ObjectDiff]) -> anyhow::Result<()> {
+    for object in changes {
+        let (color, sign, remark) = match object.action() {
+            DiffAction::Create => (GREEN, '+', ""),
+            DiffAction::Remove if object.kind == "service" => (RED, '-', ""),
+            DiffAction::Remove if object.kind == "volume" => (RED, '-', " (its data is kept)"),
+            DiffAction::Remove => (RED, '-', " (no longer used)"),
+            _ if object.fields.is_empty() => (YELLOW, '~', " (entries were reordered)"),
+            _ => (YELLOW, '~', ""),
+        };
+        colored_line(color, format!("{sign} {} {}{remark}", object.kind, object.name))?;
+        for FieldDiff { path, before, after } in &object.fields {
+            match (before, after) {
+                (Some(old), Some(new)) => {
+                    colored_line(YELLOW, format!("    ~ {path}: {old} -> {new}"))?
+                }
+                (None, Some(new)) => colored_line(GREEN, format!("    + {path}: {new}"))?,
+                (Some(old), None) => colored_line(RED, format!("    - {path}: {old}"))?,
+                (None, None) => {}
+            }
+        }
+    }
+    if changes.is_empty() { Ok(()) } else { output::line("") }
+}
+
+fn print_tasks(plan: &TaskPlan) -> anyhow::Result<()> {
+    let TaskPlan { service, start, unschedulable, unschedulable_reason: reason, .. } = plan;
+    if *start > 0 {
+        colored_line(GREEN, format!("  start    {start} of {service}"))?;
+    }
+    for (color, verb, tasks) in [(YELLOW, "restart", &plan.restart), (RED, "stop", &plan.stop)] {
+        let (listed, rest) = tasks.split_at(tasks.len().min(MAX_LISTED_TASKS));
+        let more =
+            if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        if !listed.is_empty() {
+            colored_line(color, format!("  {verb:<8} {}{more}", listed.join(", ")))?;
+        }
+    }
+    if *unschedulable > 0 {
+        colored_line(RED, format!("  cannot schedule {unschedulable} of {service}: {reason}"))?;
+    }
+    Ok(())
+}

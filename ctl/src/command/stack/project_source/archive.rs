@@ -1,0 +1,53 @@
+//! Packs a project path into a tar archive, from which a volume is filled.
+
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Stat, fstat};
+use shoal_deploy::ArchiveWriter;
+use shoal_files::{Packer, SafeDir, Source, Walk, regular_at};
+
+use crate::host::untrusted_path::ResolvedPath;
+
+/// Opens a directory to archive its contents, or a file to archive it as `name`.
+pub(super) fn open(
+    found: &ResolvedPath,
+    name: PathBuf,
+    with_times: bool,
+) -> io::Result<ArchiveWriter> {
+    let itself = found.fd_path()?;
+    match SafeDir::from_path(&itself) {
+        Ok(root) => Ok(Box::new(move |output| pack_dir(&root, with_times, output))),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => {
+            let file =
+                regular_at(&itself)?.ok_or_else(|| io::Error::other("not a regular file"))?;
+            Ok(Box::new(move |output| {
+                let mut packer = Packer::new(output);
+                packer.add(&name, &metadata(fstat(&file)?, with_times), Source::File(file))?;
+                packer.finish().map(drop)
+            }))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn pack_dir(root: &SafeDir, with_times: bool, output: &mut dyn Write) -> io::Result<()> {
+    let (mut packer, mut walk, top) = (Packer::new(output), Walk::new(root), Path::new(""));
+    packer.add(
+        top,
+        &metadata(root.stat()?, with_times),
+        Source::Dir(root.open_dir_nofollow(top)?),
+    )?;
+    while let Some(entry) = walk.next()? {
+        let source = Source::from_entry_checked(&entry)?;
+        packer.add(&entry.path, &metadata(source.stat(&entry.stat)?, with_times), source)?;
+    }
+    packer.finish().map(drop)
+}
+
+fn metadata(mut stat: Stat, with_times: bool) -> Stat {
+    if !with_times {
+        stat.st_mtime = 0;
+    }
+    stat
+}
