@@ -4,6 +4,7 @@
 //! Raft and heartbeats. Only calls with a valid token move to those threads.
 
 mod admission;
+mod closable_stream;
 mod dispatch;
 mod token_limits;
 
@@ -21,6 +22,7 @@ use tokio::runtime::Runtime;
 use tokio_rustls::server::TlsStream;
 
 use self::admission::{Admission, Ticket};
+use self::closable_stream::ClosableStream;
 use self::dispatch::Dispatcher;
 use super::MAX_STREAMS;
 use super::external_tls::{ExternalTls, ListenerConfig};
@@ -73,27 +75,28 @@ async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispa
     let mut admission = Admission::new();
     let mut established = incoming(listener, tls, HANDSHAKE_TIMEOUT);
     while let Some((stream, peer)) = established.recv().await {
-        let (ticket, role) = (admission.admit(peer.ip()), role.clone());
-        let connection = serve_connection(stream, Arc::clone(&ticket), dispatcher.clone());
-        tokio::spawn(async move {
+        if let Err(error) = detect_stalls(stream.get_ref().0) {
+            tracing::warn!(%error, "cannot set the timeouts of an API connection");
+            continue;
+        }
+        let ticket = admission.admit(peer.ip());
+        let (held, role) = (Arc::clone(&ticket), role.clone());
+        let stream = ClosableStream::new(stream, async move {
             tokio::select! {
-                () = connection => {}
-                () = ticket.evicted() => {}
+                () = held.evicted() => {}
                 // Clients then fail over to another manager.
                 () = role.wait_until_not_manager() => {}
             }
         });
+        tokio::spawn(serve_connection(stream, ticket, dispatcher.clone()));
     }
 }
 
 async fn serve_connection(
-    stream: TlsStream<TcpStream>,
+    stream: ClosableStream<TlsStream<TcpStream>>,
     ticket: Arc<Ticket>,
     dispatcher: Dispatcher,
 ) {
-    if let Err(error) = detect_stalls(stream.get_ref().0) {
-        return tracing::warn!(%error, "cannot set the timeouts of an API connection");
-    }
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).max_buf_size(MAX_BUFFER_BYTES);
     builder

@@ -75,19 +75,14 @@ pub struct Method {
     pub route: Route,
     /// Whether the call runs to completion after the user's client disconnects.
     pub outlives_client: bool,
+    /// Whether a client may repeat a call whose outcome is unknown.
+    pub is_idempotent: bool,
     /// Overrides the default decode limit for messages that a worker sends: the maximum number of
     /// length-delimited fields, and the nesting depth down to which they are counted.
     pub field_limit: Option<(usize, usize)>,
 }
 
 impl Method {
-    /// Returns whether a client may repeat a call whose outcome is unknown. Viewers can change
-    /// nothing. Local methods are excluded, because reflection has a request stream.
-    #[must_use]
-    pub fn is_idempotent(&self) -> bool {
-        self.role == UserRole::Viewer && self.route != Route::Local
-    }
-
     /// Returns the entry for a gRPC path, `/package.Service/Method`.
     ///
     /// # Errors

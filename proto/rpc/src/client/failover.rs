@@ -66,6 +66,11 @@ fn is_cluster_wide(route: Route) -> bool {
     matches!(route, Route::Manager | Route::Leader)
 }
 
+/// Returns whether a call may have to be sent again. Such calls have a single request message.
+fn is_replayable(method: &Method) -> bool {
+    is_cluster_wide(method.route) || (method.is_idempotent && method.route != Route::Local)
+}
+
 impl Failover {
     /// Connects to the first reachable of `hosts`, which must not be empty.
     pub(super) async fn connect(
@@ -109,10 +114,7 @@ impl Failover {
     }
 
     pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
-        // Other calls can have a request stream, which cannot be replayed.
-        let method = Method::lookup(request.uri().path()).ok();
-        let method =
-            method.filter(|method| method.is_idempotent() || is_cluster_wide(method.route));
+        let method = Method::lookup(request.uri().path()).ok().filter(|it| is_replayable(it));
         let Some(method) = method.filter(|_| !self.is_local()) else {
             let (connection, _) = self.connection(None).await.map_err(unavailable)?;
             return connection.send(request).await;
@@ -128,7 +130,7 @@ impl Failover {
                 Outcome::Refused if refusals + 1 < self.hosts.len() => {
                     (avoid, refusals) = (Some(index), refusals + 1);
                 }
-                Outcome::Interrupted if !method.is_idempotent() => {
+                Outcome::Interrupted if !method.is_idempotent => {
                     return response.map_err(|lost| {
                         Status::unavailable(format!(
                             "{}; check whether the change was applied, and try again if not",

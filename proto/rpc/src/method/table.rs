@@ -37,7 +37,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
 const ALERTS: &[Method] = &[
     rpc("GetClusterStatus", Operator, Manager).viewer(),
     rpc("CreateNotifier", Operator, Leader),
-    rpc("ListNotifiers", Operator, Manager),
+    rpc("ListNotifiers", Operator, Manager).idempotent(),
     rpc("RemoveNotifier", Operator, Leader),
     rpc("TestNotifier", Operator, Leader),
 ];
@@ -117,7 +117,7 @@ const CONTROL: &[Method] = &[
     rpc("RemoveClusterVolume", Operator, Leader).deployer(),
     // Writes to the store when it rotates the token.
     rpc("GetJoinToken", Operator, Leader).audit(Audit::Always),
-    rpc("DeployStack", Operator, Leader).deployer(),
+    rpc("DeployStack", Operator, Leader).idempotent().deployer(),
     rpc("ListStacks", Operator, Manager).viewer(),
     rpc("RemoveStack", Operator, Leader).deployer(),
     rpc("ListServices", Operator, Manager).viewer(),
@@ -129,7 +129,7 @@ const CONTROL: &[Method] = &[
     rpc("RemoveService", Operator, Leader).deployer(),
     rpc("CreatePayload", Operator, Leader),
     rpc("UpdatePayload", Operator, Leader),
-    rpc("ListPayloads", Operator, Manager),
+    rpc("ListPayloads", Operator, Manager).idempotent(),
     rpc("RemovePayload", Operator, Leader),
     rpc("PruneRegistry", Operator, Leader),
     rpc("ListTasks", Operator, Manager).viewer(),
@@ -169,7 +169,7 @@ const DISPATCHER: &[Method] = &[
 
 const IMAGES: &[Method] = &[
     rpc("CheckLogin", Operator, Node).deployer().audit(Audit::Never),
-    rpc("ResolveImage", Operator, Node).deployer().audit(Audit::Never),
+    rpc("ResolveImage", Operator, Node).idempotent().deployer().audit(Audit::Never),
     rpc("PullImage", Operator, Node).deployer(),
     rpc("ReplicateImage", Operator, Node).deployer().audit(Audit::Never).cancel_on_disconnect(),
     rpc("CreateImageIndex", Operator, Node).deployer().cancel_on_disconnect(),
@@ -206,10 +206,10 @@ const PROJECTS: &[Method] = &[
 const STACKS: &[Method] = &[
     rpc("GetStack", Operator, Manager).viewer(),
     rpc("ListStackRevisions", Operator, Manager).viewer(),
-    rpc("GetStackRevision", Operator, Manager).deployer(),
-    rpc("PlanStack", Operator, Manager).deployer(),
+    rpc("GetStackRevision", Operator, Manager).idempotent().deployer(),
+    rpc("PlanStack", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
-    rpc("GetDeployState", Operator, Manager).deployer(),
+    rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
 ];
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
@@ -222,7 +222,7 @@ const STATS: &[Method] = &[
 
 const TOKENS: &[Method] = &[
     rpc("CreateToken", Operator, Leader),
-    rpc("ListTokens", Operator, Manager),
+    rpc("ListTokens", Operator, Manager).idempotent(),
     rpc("UpdateToken", Operator, Leader),
     rpc("RevokeToken", Operator, Leader),
     rpc("WhoAmI", Operator, Manager).viewer(),
@@ -267,6 +267,7 @@ const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method
         audit: if matches!(route, Node | Container(_)) { Audit::Tokens } else { Audit::Never },
         route,
         outlives_client,
+        is_idempotent: false,
         field_limit: None,
     }
 }
@@ -275,12 +276,17 @@ impl Method {
     /// Opens a method that changes nothing to all roles. Its sensitive fields must be marked
     /// `debug_redact`.
     const fn viewer(self) -> Self {
-        Self { role: UserRole::Viewer, audit: Audit::Never, ..self }
+        Self { role: UserRole::Viewer, audit: Audit::Never, ..self.idempotent() }
     }
 
     /// Opens a method to deployers. It also needs a rule in `shoal_core::access::request`.
     const fn deployer(self) -> Self {
         Self { role: UserRole::Deployer, ..self }
+    }
+
+    /// Marks a method whose repetition has no further effect.
+    const fn idempotent(self) -> Self {
+        Self { is_idempotent: true, ..self }
     }
 
     const fn audit(self, audit: Audit) -> Self {

@@ -1,4 +1,4 @@
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 
 use shoal_fuzz::archives;
 use tar::EntryType;
