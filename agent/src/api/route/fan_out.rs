@@ -30,6 +30,7 @@ use tonic_prost::ProstCodec;
 
 use self::selection::{Selection, Target};
 use super::container_router::{ContainerRouter, MAX_FIRST_MESSAGE_LEN};
+use crate::engine::Caller;
 
 /// Maximum number of nodes that one call queries at a time.
 const MAX_QUERIES_PER_CALL: usize = 64;
@@ -109,6 +110,7 @@ impl Call {
             }
             Selection::Several(targets) => targets.into_iter(),
         };
+        let caller = self.head.extensions.get::<Caller>().cloned().unwrap_or_default();
         let (mut queries, mut errors) = (stream::FuturesUnordered::new(), Vec::new());
         loop {
             for target in targets.by_ref().take(MAX_QUERIES_PER_CALL - queries.len()) {
@@ -119,7 +121,11 @@ impl Call {
                 };
                 queries.push(query.boxed());
             }
-            let Some((target, result)) = queries.next().await else { break };
+            let next = tokio::select! {
+                next = queries.next() => next,
+                () = caller.disconnected() => return Err(Status::cancelled("the client disconnected")),
+            };
+            let Some((target, result)) = next else { break };
             if let Err(status) = result.and_then(|response| merge(&target, response)) {
                 errors.push(NodeError {
                     node_id: target.id.to_string(),
