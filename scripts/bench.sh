@@ -6,6 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_to_build
+need_rsyslog
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync docker-compose docker-compose
 need wrk wrk h2load nghttp2-client openssl openssl

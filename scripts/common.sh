@@ -52,6 +52,13 @@ need_sshd() {
     need ssh openssh-client sshd openssh-server
 }
 
+# Installs rsyslog for the tests, which start their own servers, and disables the new service.
+need_rsyslog() {
+    if [ -x /usr/sbin/rsyslogd ]; then return; fi
+    need /usr/sbin/rsyslogd rsyslog
+    [ ! -d /run/systemd/system ] || as_root systemctl disable -q --now syslog.socket rsyslog.service
+}
+
 # Checks the Rust toolchain, and installs a linker and a C compiler.
 need_to_build() {
     command -v cargo >/dev/null || fail "cargo not found: install Rust first, see https://rustup.rs"

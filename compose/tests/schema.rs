@@ -161,7 +161,7 @@ fn refused_values() -> [(&'static str, &'static str, Value); 6] {
         ("networks.*.driver", "weave", json!("weave")),
         ("networks.*.driver_opts", "encrypted", json!({"encrypted": "true"})),
         ("networks.*.enable_ipv4", "false", json!(false)),
-        ("services.*.logging.driver", "syslog", json!("syslog")),
+        ("services.*.logging.driver", "splunk", json!("splunk")),
         ("services.*.runtime", "runsc", json!("runsc")),
         ("volumes.*.driver", "rexray", json!("rexray")),
     ]

@@ -9,5 +9,6 @@ mod move_faults;
 mod peer_crash;
 mod platforms;
 mod postgres_recovery;
+mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;

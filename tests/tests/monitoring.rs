@@ -1,3 +1,5 @@
 //! Metrics, alerts and log shipping.
 
+mod alerts;
+mod log_shipping;
 mod metrics;

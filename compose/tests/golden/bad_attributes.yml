@@ -13,7 +13,7 @@ services:
     devices: [dri]
     gpus: [{driver: cdi}]
     security_opt: ["seccomp:./profile.json", "magic"]
-    logging: {driver: syslog}
+    logging: {driver: splunk}
     memswap_limit: 1g
     mem_swappiness: 101
     cpus: 2

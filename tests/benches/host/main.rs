@@ -1,5 +1,5 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets), `metrics` and `builds`.
+//! that module for subsets), `syslog`, `metrics` and `builds`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -13,6 +13,7 @@ mod images;
 mod metrics;
 mod podman;
 mod shoal;
+mod syslog;
 
 use docker::Docker;
 use shoal::Shoal;
@@ -50,6 +51,9 @@ fn main() {
     }
     if is_selected("metrics") {
         metrics::measure(&mut report);
+    }
+    if is_selected("syslog") {
+        syslog::measure(&mut report, &shoal, docker.as_ref());
     }
     report.print();
 }

@@ -23,6 +23,10 @@ impl Shoal {
         &self.agent.host
     }
 
+    pub(crate) fn must(&self, args: &[&str]) -> String {
+        self.agent.must(args)
+    }
+
     pub(crate) fn deploy(&self) {
         self.agent.must(&["stack", "deploy", "-f", &self.file, "bench", "--monitor", "0s"]);
     }
