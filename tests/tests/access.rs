@@ -16,6 +16,8 @@ use tonic::transport::{ClientTlsConfig, Endpoint};
 use tonic::{Code, Status};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// An `Access` message with the admin role, in Base64.
+const ADMIN_ACCESS: &str = "CAM";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Peer {
@@ -36,8 +38,19 @@ enum Outcome {
 
 fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Outcome {
     if server == Peer::Worker
-        && ["NodeCa", "Dispatcher", "Raft", "Alerts", "Secrets", "Configs", "Stacks", "Control"]
-            .contains(&service)
+        && [
+            "Audit",
+            "Tokens",
+            "NodeCa",
+            "Dispatcher",
+            "Raft",
+            "Alerts",
+            "Secrets",
+            "Configs",
+            "Stacks",
+            "Control",
+        ]
+        .contains(&service)
     {
         return Outcome::NotServed;
     }
@@ -46,11 +59,11 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Blobs" | "Dispatcher" | "VolumeTransfer" => {
             !claims_user && matches!(client, Peer::Worker | Peer::Manager)
         }
-        "Raft" => !claims_user && client == Peer::Manager,
+        "Audit" | "Raft" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager
         }
-        "Alerts" | "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
+        "Alerts" | "Tokens" | "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
         "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };
@@ -90,7 +103,7 @@ async fn violations(endpoint: &Endpoint, server: Peer, client: Peer) -> Vec<Stri
         if client == Peer::Anonymous {
             channel = endpoint.connect().await.unwrap();
         }
-        for headers in [&[][..], &[("shoal-user", "root")]] {
+        for headers in [&[][..], &[("shoal-user", "root"), ("shoal-access", ADMIN_ACCESS)]] {
             let status = probe(channel.clone(), &call.path, headers).await;
             let expected = expected(&call.service, server, client, !headers.is_empty());
             if outcome(&status).as_ref() != Some(&expected) {

@@ -1,8 +1,10 @@
 //! The public API: remote access, roles, watches and deploys from source.
 
 mod api_port;
+mod deployer;
 pub(crate) mod guide;
 mod port_forward;
 mod remote_ctl;
 mod requests;
+mod roles;
 mod watch;

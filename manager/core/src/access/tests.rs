@@ -1,1 +1,287 @@
 //! Tests of the limits of deployers and viewers.
+
+use prost::Message as _;
+use shoal_proto::api::json::DESCRIPTORS;
+use shoal_proto::v1::{self, ContainerSpec, MountType, PayloadKind, StackSpec};
+
+use super::*;
+use crate::deploy::{DeployError, deploy_stack, scale_service, update_service};
+use crate::store::Changes;
+use crate::testing::{Cluster, declared, node, stack_spec};
+
+fn deployer(grants: &[&str]) -> Access {
+    let grants = grants.iter().map(|grant| (*grant).to_owned()).collect();
+    Access { role: UserRole::Deployer.into(), stacks: vec!["a".to_owned()], grants }
+}
+
+fn container<'a>(spec: &'a mut StackSpec, name: &str) -> &'a mut ContainerSpec {
+    declared(spec, name).task.get_or_insert_default().container.get_or_insert_default()
+}
+
+fn mount(kind: MountType, source: &str) -> Vec<v1::Mount> {
+    vec![v1::Mount {
+        r#type: kind.into(),
+        source: source.into(),
+        target: "/m".into(),
+        ..Default::default()
+    }]
+}
+
+fn with_volume(stack: &str, name: &str) -> StackSpec {
+    let mut spec = stack_spec(stack, &["web"]);
+    container(&mut spec, "web").mounts = mount(MountType::Volume, name);
+    spec.volumes =
+        vec![v1::StackVolume { key: "v".into(), name: name.into(), ..Default::default() }];
+    spec
+}
+
+fn with_secret(mut spec: StackSpec) -> StackSpec {
+    let secret = v1::PayloadSpec { name: format!("{}_key", spec.name), ..Default::default() };
+    spec.payloads = vec![v1::StackPayload {
+        key: "key".into(),
+        spec: Some(secret),
+        data: b"x".into(),
+        ..Default::default()
+    }];
+    spec
+}
+
+/// Returns the grant that a result asks for, "denied" for other denials, or "ok".
+fn verdict(result: Result<(), Denied>) -> String {
+    match result {
+        Ok(()) => "ok".to_owned(),
+        Err(Denied::Grant { grant, .. }) => grant.to_string(),
+        Err(_) => "denied".to_owned(),
+    }
+}
+
+fn authorize(store: &Store, grants: &[&str], changes: &mut Changes) -> String {
+    verdict(Policy::new(store, &deployer(grants)).authorize_changes(changes))
+}
+
+fn try_deploy(cluster: &mut Cluster, spec: &StackSpec, grants: &[&str]) -> String {
+    let (verdict, _) = cluster.propose(|store, context, changes| {
+        deploy_stack(store, spec.clone(), false, context, changes).unwrap();
+        authorize(store, grants, changes)
+    });
+    verdict
+}
+
+fn deploy_as_admin(cluster: &mut Cluster, spec: StackSpec) {
+    cluster
+        .commit(|store, context, changes| deploy_stack(store, spec, true, context, changes))
+        .unwrap();
+}
+
+fn assert_needs(cluster: &mut Cluster, spec: &StackSpec, grant: &str) {
+    assert_eq!(try_deploy(cluster, spec, &[]), grant, "{spec:?}");
+    assert_eq!(try_deploy(cluster, spec, &[grant]), "ok", "{spec:?}");
+}
+
+#[test]
+fn allowlist_names_only_existing_fields() {
+    for (name, fields) in allowlist::ALLOWED {
+        let message = DESCRIPTORS.all_messages().find(|one| one.name() == *name).unwrap();
+        for field in fields.split(' ') {
+            assert!(message.get_field_by_name(field).is_some(), "{name}.{field}");
+        }
+    }
+}
+
+#[test]
+fn host_access_needs_the_grant_that_the_error_names() {
+    fn log(name: &str, option: &str, value: &str) -> Option<v1::LogDriver> {
+        Some(v1::LogDriver { name: name.into(), options: [(option.into(), value.into())].into() })
+    }
+    type Edit = fn(&mut ContainerSpec);
+    let cases: [(&str, Edit); 13] = [
+        ("ok", |spec| spec.cap_add = vec!["CAP_CHOWN".into()]),
+        ("ok", |spec| spec.mounts = mount(MountType::Volume, "{{.Service.Name}}-{{.Task.Slot}}")),
+        ("host", |spec| spec.privileged = true),
+        ("host", |spec| spec.pid_mode = "host".into()),
+        ("host", |spec| spec.cgroup_parent = "system.slice".into()),
+        ("host", |spec| spec.security = vec!["seccomp=unconfined".into()]),
+        ("host", |spec| {
+            spec.pre_stop =
+                vec![v1::Hook { command: vec!["x".into()], privileged: true, ..Default::default() }]
+        }),
+        ("host", |spec| spec.log = log("syslog", "syslog-address", "unix:///run/shoal/shoal.sock")),
+        ("log=fluentd", |spec| spec.log = log("fluentd", "tag", "x")),
+        ("log=http://logs/push", |spec| spec.log = log("loki", "loki-url", "http://u:p@logs/push")),
+        ("capability=SYS_ADMIN", |spec| spec.cap_add = vec!["CAP_SYS_ADMIN".into()]),
+        ("bind=/etc", |spec| spec.mounts = mount(MountType::Bind, "/etc")),
+        ("volume=other", |spec| spec.mounts = mount(MountType::Volume, "other")),
+    ];
+    for (grant, edit) in cases {
+        let mut spec = stack_spec("a", &["web"]);
+        edit(container(&mut spec, "web"));
+        assert_needs(&mut Cluster::default(), &spec, grant);
+    }
+    assert_eq!(
+        try_deploy(&mut Cluster::default(), &stack_spec("b", &["web"]), &["host"]),
+        "denied"
+    );
+}
+
+#[test]
+fn backup_repository_and_subnet_need_grants() {
+    let cluster = &mut Cluster::default();
+    let mut spec = with_secret(with_volume("a", "a_data"));
+    let repository = v1::BackupRepository {
+        location: "/backups/a".into(),
+        password_secret: "a_key".into(),
+        ..Default::default()
+    };
+    spec.volumes[0].backup =
+        Some(v1::BackupPolicy { repository: Some(repository), ..Default::default() });
+    assert_needs(cluster, &spec, "backup=/backups/a");
+    let grant: Grant = "backup=/backups/*".parse().unwrap();
+    assert!(!grant.covers(GrantKind::Backup, "/backups/../etc"));
+
+    let mut spec = stack_spec("a", &["web"]);
+    spec.networks[0].spec.get_or_insert_default().subnet = "192.168.7.0/24".into();
+    assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
+}
+
+#[test]
+fn equal_volume_names_do_not_cross_stacks() {
+    let mut thief = with_volume("a", "a_b_c");
+    thief.volumes.clear();
+    let deployed = &mut Cluster::default();
+    deploy_as_admin(deployed, with_volume("a_b", "a_b_c"));
+    assert_needs(deployed, &thief, "volume=a_b_c");
+
+    // A removed stack, a standalone container or an admin has left the volume behind.
+    for (stack, external_storage, grant) in [
+        ("a_b", false, "volume=a_b_c"),
+        ("", false, "volume=a_b_c"),
+        ("a", true, "host"),
+        ("a", false, "ok"),
+    ] {
+        let (cluster, mut holder) = (&mut Cluster::default(), node(1));
+        let copy = v1::VolumeCopy { stack: stack.into(), external_storage, ..Default::default() };
+        holder.description.volumes.insert("a_b_c".into(), copy);
+        cluster.put(holder);
+        assert_needs(cluster, &thief, grant);
+    }
+
+    let squatted = &mut Cluster::default();
+    deploy_as_admin(squatted, thief);
+    let (result, _) = squatted.propose(|store, context, changes| {
+        deploy_stack(store, with_volume("a_b", "a_b_c"), false, context, changes)
+    });
+    assert!(matches!(result, Err(DeployError::VolumeCollision { .. })), "{result:?}");
+}
+
+#[test]
+fn secret_reference_must_be_own_by_id_and_by_name() {
+    let cluster = &mut Cluster::default();
+    deploy_as_admin(cluster, with_secret(stack_spec("a", &["web"])));
+    deploy_as_admin(cluster, with_secret(stack_spec("b", &["web"])));
+    for (id_of, name, expected) in [
+        ("a_key", "a_key", "ok"),
+        ("b_key", "b_key", "secret=b_key"),
+        ("b_key", "a_key", "denied"),
+        ("a_key", "b_key", "denied"),
+    ] {
+        let (verdict, _) = cluster.propose(|store, context, changes| {
+            let service = store.service_by_name("a_web").unwrap();
+            let payload_id =
+                store.newest_payload(PayloadKind::Secret, id_of).unwrap().id.to_string();
+            let mut spec = (*service.spec).clone();
+            spec.task.get_or_insert_default().container.get_or_insert_default().payloads =
+                vec![v1::PayloadReference {
+                    payload_id,
+                    name: name.into(),
+                    target: "key".into(),
+                    ..Default::default()
+                }];
+            update_service(store, service, 0, spec, context, changes).unwrap();
+            authorize(store, &[], changes)
+        });
+        assert_eq!(verdict, expected, "{id_of} {name}");
+    }
+}
+
+#[test]
+fn privileged_service_of_an_admin_can_be_scaled_but_not_entered() {
+    let cluster = &mut Cluster::default();
+    let mut spec = stack_spec("a", &["vpn", "web"]);
+    container(&mut spec, "vpn").privileged = true;
+    deploy_as_admin(cluster, spec.clone());
+    let (scaled, _) = cluster.propose(|store, context, changes| {
+        scale_service(store.service_by_name("a_vpn").unwrap(), 2, context, changes).unwrap();
+        authorize(store, &[], changes)
+    });
+    assert_eq!(scaled, "ok");
+    container(&mut spec, "web").image = "app:2".into();
+    assert_eq!(try_deploy(cluster, &spec, &[]), "ok");
+    container(&mut spec, "web").pid_mode = "service:a_vpn".into();
+    assert_needs(cluster, &spec, "host");
+    // An automatic rollback could bring the privileges back.
+    container(&mut spec, "vpn").privileged = false;
+    assert_needs(cluster, &spec, "host");
+}
+
+#[test]
+fn image_tags_belong_to_their_stack() {
+    let cluster = &mut Cluster::default();
+    let mut foreign = stack_spec("a-b", &["web", "db"]);
+    container(&mut foreign, "web").image = "cluster/a-b-web:1".into();
+    container(&mut foreign, "db").image = "a-shared:1".into();
+    deploy_as_admin(cluster, foreign);
+    let access = deployer(&["image=ghcr.io/acme/*"]);
+    let policy = Policy::new(&cluster.store, &access);
+    for name in ["a", "a-web:1", "cluster/a/web", "ghcr.io/acme/app:2"] {
+        assert_eq!(policy.check_tag(name), Ok(()), "{name}");
+    }
+    for name in ["ab", "a-b-job", "docker.io/library/a-shared:2", "a.io/web", "a:5000/web"] {
+        assert!(policy.check_tag(name).is_err(), "{name}");
+    }
+    assert_eq!(verdict(policy.check_image_use("cluster/a-b-web:0")), "image=cluster/a-b-web");
+
+    let (mut spec, digest) = (stack_spec("a", &["web"]), format!("sha256:{}", "0".repeat(64)));
+    container(&mut spec, "web").image = format!("postgres:16@{digest}");
+    cluster.commit(|store, context, changes| {
+        deploy_stack(store, spec, false, context, changes).unwrap();
+        assert_eq!(authorize(store, &[], changes), "ok");
+    });
+    let service = cluster.store.service_by_name("a_web").unwrap();
+    assert_eq!(service.image_to_prefetch(), format!("postgres@{digest}"));
+}
+
+#[test]
+fn responses_show_values_only_to_their_owner() {
+    let cluster = &mut Cluster::default();
+    for (stack, env, args) in [("a", "KEY=x=y", 1), ("b", "KEY=<redacted>", 0)] {
+        let mut spec = stack_spec(stack, &["web"]);
+        container(&mut spec, "web").env = vec!["KEY=x=y".into()];
+        container(&mut spec, "web").args = vec!["--password=x".into()];
+        deploy_as_admin(cluster, spec);
+        let service = &**cluster.store.service_by_name(&format!("{stack}_web")).unwrap();
+        let response =
+            v1::GetServiceResponse { service: Some(service.into()), ..Default::default() };
+        let rules = Redaction::of_responses("/shoal.v1.Control/GetService").unwrap();
+        let shown =
+            Policy::new(&cluster.store, &deployer(&[])).redact(rules, &response.encode_to_vec());
+        let shown = v1::GetServiceResponse::decode(&*shown.unwrap()).unwrap().service.unwrap();
+        let shown = shown.spec.unwrap().task.unwrap().container.unwrap();
+        assert_eq!((&*shown.env[0], shown.args.len(), &*shown.image), (env, args, "app:1"));
+    }
+}
+
+#[test]
+fn patterns_match_whole_names_and_malformed_grants_are_rejected() {
+    for (pattern, text, expected) in [
+        ("a", "ab", false),
+        ("pr-*", "pr-1", true),
+        ("a*a", "a", false),
+        ("*-*-x", "a-b-x", true),
+        ("*-*-x", "a-x", false),
+    ] {
+        assert_eq!(grant::matches(pattern, text), expected, "{pattern} {text}");
+    }
+    for text in ["", "host=x", "network", "network=", "root=1", "bind=/srv/*", "bind=srv"] {
+        assert!(token::validate("ci", deployer(&[text])).is_err(), "{text}");
+    }
+}
