@@ -327,7 +327,7 @@ impl Engine {
         applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
         self.shared.applied_networks.send_replace(networks);
-        applied.is_forwarding = views.iter().any(|view| !view.balancers.is_empty());
+        applied.is_forwarding = views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
         self.shared.flows.update(Destinations::new(&reachable, &views));
         self.shared.flows.flush_reassigned().await;
         let peers = others.map(|others| others.peers.clone()).unwrap_or_default();
@@ -521,8 +521,8 @@ impl Engine {
         Ok(routes.filter(|(_, device)| foreign(device)).map(|(net, _)| net).collect())
     }
 
-    /// Returns whether this node forwards any published port or VIP. Forwarding continues after the
-    /// engine stops, unless [`Self::remove_all`] is called.
+    /// Returns whether this node forwards any published port, VIP or HTTP route. Forwarding continues
+    /// after the engine stops, unless [`Self::remove_all`] is called.
     pub async fn is_forwarding(&self) -> bool {
         self.shared.applied.lock().await.is_forwarding
     }

@@ -7,14 +7,10 @@
 //! that they stay open if either process exits. It sends the full configuration on every change.
 
 mod config;
-mod control_conn;
 pub(crate) mod dns;
 pub(crate) mod fd_quota;
 mod namespace_sockets;
-mod pid_file;
-mod privileges;
 mod process;
-mod protocol;
 mod proxy_protocol;
 mod published_ports;
 mod reuseport;
@@ -27,14 +23,13 @@ mod udp_socket;
 mod unbound_ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::DirBuilder;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_sandbox::{DNS_PROXY_ID, Profile};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
@@ -50,9 +45,16 @@ use supervisor::{CounterRequest, Supervisor};
 pub(crate) use udp_socket::to_socket_addr;
 use unbound_ranges::UnboundRanges;
 
-const SELF_EXE: &str = "/proc/self/exe";
-/// `argv[0]` of the proxy process.
-const NAME: &str = "shoal-proxy";
+/// The seccomp profile forbids exec and namespace creation, and allows only IP, Unix and netlink
+/// sockets. Other system calls fail with ENOSYS, which libraries handle gracefully.
+const PROFILE: Profile =
+    Profile { name: "shoal-proxy", id: DNS_PROXY_ID, seccomp: include_str!("proxy/seccomp.json") };
+/// Control frame whose payload is a [`dns::DnsConfig`].
+const SET_DNS: u8 = b'N';
+/// Control frame whose payload is [`Listeners`].
+const SET_LISTENERS: u8 = b'P';
+/// Control frame that requests the [`dns::DnsCounters`].
+const GET_COUNTERS: u8 = b'C';
 /// How long to wait for the proxy to acknowledge a configuration. The supervisor restarts a hung
 /// proxy independently.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,17 +132,12 @@ impl Proxy {
     /// Returns an error if the runtime directory cannot be created or the agent's executable cannot
     /// be inspected.
     pub(crate) async fn open(setup: ProxyOptions) -> Result<Self, NetworkError> {
-        // Keep the directory private: access to the control socket allows redirecting connections.
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(&setup.dir);
-        created.map_err(NetworkError::io(&setup.dir))?;
         // Raise the descriptor limit, because the agent also holds every listening socket.
         fd_quota::raise_fd_limit();
         let (config, config_rx) = watch::channel(Arc::default());
         let (done_tx, done) = watch::channel(0);
-        let version =
-            pid_file::executable_version().map_err(NetworkError::io(Path::new(SELF_EXE)))?;
-        let (supervisor, inherited) =
-            Supervisor::adopt(setup.clone(), config_rx, done_tx, version).await;
+        let adopted = Supervisor::adopt(&setup, config_rx, done_tx).await;
+        let (supervisor, inherited) = adopted.map_err(NetworkError::io(&setup.dir))?;
         let (counter_requests, requests) = mpsc::channel(1);
         tokio::spawn(supervisor.run(requests));
         Ok(Self {
@@ -317,7 +314,7 @@ impl Proxy {
         self.dns_clients.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
         acknowledgement.received().await;
-        pid_file::kill_all(&self.setup.dir).await;
+        shoal_sandbox::kill_all(&self.setup.dir).await;
     }
 
     fn open_ports(&mut self, desired: &Desired) -> Vec<NetworkError> {

@@ -108,7 +108,7 @@ fn address(line: &str) -> Option<IpAddr> {
 
 /// Describes the port's listener, as in `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. Returns
 /// `None` if no listener is found.
-pub(crate) fn owner(protocol: Protocol, port: u16) -> Option<String> {
+pub fn owner(protocol: Protocol, port: u16) -> Option<String> {
     let (inode, address) = listening(protocol, port).into_iter().next()?;
     let mut programs = PROCESS_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,8 @@ pub struct Desired {
     pub allocated: BTreeSet<Ipv4Addr>,
     /// Overlay configuration, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
+    /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
+    pub http_backends: Option<BTreeSet<SocketAddrV4>>,
 }
 
 /// Overlay peers and the routes to their containers.

@@ -2,7 +2,7 @@
 //! order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
@@ -50,6 +50,9 @@ pub(crate) struct FirewallModel {
     /// after the sending node's rules through checksum offload, and peers can keep flows to exited
     /// containers.
     pub(crate) targets: BTreeSet<(IpAddr, Protocol, PortRange)>,
+    /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
+    /// Its seccomp profile allows only TCP, so the rules need to match only SYN segments.
+    pub(crate) http_backends: Option<BTreeSet<SocketAddrV4>>,
 }
 
 /// Observed state of the host and its peers.
@@ -194,7 +197,7 @@ impl FirewallModel {
             .restricted_devices
             .get(&Family::V6)
             .is_some_and(|restricted_devices| !restricted_devices.is_empty());
-        let v6 = host.has_ipv6 && (is_closed || !desired.networks.is_empty());
+        let v6 = host.has_ipv6 && (is_closed || !desired.networks.is_empty() || desired.http_backends.is_some());
         let families = [Some(Family::V4), v6.then_some(Family::V6)];
         let view = |family| Self::for_family(family, desired, marks, host);
         families.into_iter().flatten().map(view).collect()
@@ -202,7 +205,7 @@ impl FirewallModel {
 
     /// Returns whether no rules are needed.
     pub(crate) fn is_idle(&self) -> bool {
-        self.networks.is_empty() && self.restricted_devices.is_empty() && !self.has_peers()
+        self.networks.is_empty() && self.restricted_devices.is_empty() && !self.has_peers() && self.http_backends.is_none()
     }
 
     /// Returns whether there are peers, which trust this node's overlay traffic.
@@ -313,6 +316,10 @@ impl FirewallModel {
             refused,
             source_ports,
             targets,
+            http_backends: desired.http_backends.as_ref().map(|backends| match family {
+                Family::V4 => backends.clone(),
+                Family::V6 => BTreeSet::new(),
+            }),
         }
     }
 

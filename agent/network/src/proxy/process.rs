@@ -2,23 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CStr;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener as StdUnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::net::if_::if_nameindex;
+use shoal_sandbox::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::config::{DnsClient, Listeners, Role};
-use super::protocol::{self, DRAIN, GET_COUNTERS, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
 use super::published_ports::PublishedPorts;
 use super::sockets::{SocketId, id};
-use super::{NAME, privileges};
+use super::{GET_COUNTERS, PROFILE, SET_DNS, SET_LISTENERS};
 use crate::proxy::dns::{Dns, PoolsByClient, SocketPool};
 
 /// Interval between checks for whether anything is left to serve, while no agent is connected.
@@ -29,34 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs the proxy and exits if this process was started as the proxy, and returns otherwise. Must
 /// be called first in `main`. `confine` applies a seccomp profile in Docker's format.
 pub fn run_if_proxy(confine: fn(&str) -> io::Result<()>) {
-    if std::env::args_os().next().is_none_or(|name| name != NAME) {
-        return;
-    }
-    let result = prepare(confine).and_then(run);
-    if let Err(error) = &result {
-        // The parent agent logs stderr, if it is still running.
-        let _ = writeln!(io::stderr(), "{error}");
-    }
-    std::process::exit(result.is_err().into())
-}
-
-/// Detaches from the agent, drops privileges and returns the control socket.
-fn prepare(confine: fn(&str) -> io::Result<()>) -> io::Result<StdUnixListener> {
-    // Close descriptors leaked by the agent or its libraries, because the proxy outlives it.
-    let open = fs::read_dir("/proc/self/fd")?.flatten();
-    let open = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    for inherited in open.filter(|number| *number > 2).collect::<Vec<_>>() {
-        // The descriptor used to list the directory is already closed.
-        let _ = nix::unistd::close(inherited);
-    }
-    let agents = StdUnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    agents.set_nonblocking(true)?;
-    // Detach from the agent's terminal and its signals. The process is not a session leader yet.
-    let _ = rustix::process::setsid();
-    rustix::thread::set_name(c"shoal-proxy")?;
-    privileges::drop_privileges(confine)?;
-    Ok(agents)
+    PROFILE.run_if_selected(confine, run);
 }
 
 fn run(agents: StdUnixListener) -> io::Result<()> {

@@ -32,6 +32,7 @@ impl Rules {
     pub(super) fn new(chains: &Chains, names: &InstanceNames, view: &FirewallModel) -> Self {
         let rules = Self::empty(view.family);
         let mut builder = RuleBuilder { chains, names, view, rules };
+        builder.confine_ingress_proxy();
         if view.networks.is_empty() {
             match view.family {
                 Family::V6 => {

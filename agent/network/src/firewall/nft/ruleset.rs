@@ -88,7 +88,13 @@ struct DynamicSet {
     placeholder: &'static str,
 }
 
-const DYNAMIC_SETS: [DynamicSet; 11] = [
+const DYNAMIC_SETS: [DynamicSet; 12] = [
+    DynamicSet {
+        name: "http_backends",
+        head: "set http_backends",
+        kind: "ADDRESS . inet_service",
+        placeholder: "HTTP_BACKENDS_PLACE",
+    },
     DynamicSet {
         name: "dnat_ports",
         head: "set dnat_ports",
@@ -267,6 +273,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     let docker_resolver = docker_resolver(&mut text, view);
     text.push_str(CHAINS_PLACEHOLDER);
     let [
+        _,
         forwarded,
         targets,
         preserved_ports,
@@ -367,6 +374,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
         .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
     text.push_str(&chains);
+    confine_ingress_proxy(&mut text, view);
     text.push_str("}\n");
     let template = family.expand(&text);
     let Balance { mut chains, vips, published, published_at, ranges, unbound_ranges } = balance;
@@ -398,7 +406,9 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     let throttled = view.throttled.iter().map(ToString::to_string).collect();
     let (refused, refused_at) = self::refused(view);
     let targets = targets.iter().map(|(at, protocol, port)| format!("{at} . {protocol} . {port}"));
+    let backends = view.http_backends.iter().flatten();
     let parts = [
+        backends.map(|backend| format!("{} . {}", backend.ip(), backend.port())).collect(),
         view.forwarded_ports()
             .iter()
             .map(|(protocol, port)| format!("{protocol} . {port}"))
@@ -415,6 +425,16 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         refused_at,
     ];
     Table { family, table, template, chains, parts, own: view.local_addresses.clone() }
+}
+
+/// Appends the set and chain that restrict the HTTP ingress proxy, if it runs.
+fn confine_ingress_proxy(text: &mut String, view: &FirewallModel) {
+    if view.http_backends.is_some() {
+        let [backends, ..] = DYNAMIC_SETS;
+        text.push_str(backends.placeholder);
+        let group = shoal_sandbox::INGRESS_PROXY_ID.to_string();
+        text.push_str(&chains::INGRESS_PROXY.replace("PROXY_GROUP", &group));
+    }
 }
 
 /// Returns the set elements for ports without endpoints: those on all addresses, and those on a
@@ -499,6 +519,7 @@ fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> St
     if view.family == Family::V4 && view.has_peers() {
         text.push_str(&BLOCK_HOST_VXLAN.replace("    UNTRACK_VXLAN_OUT\n", ""));
     }
+    confine_ingress_proxy(&mut text, view);
     text.push_str("}\n");
     text.replace("VETHS", &names.veths())
         .replace("OVERLAY_DEVICE", &names.overlay())

@@ -18,7 +18,7 @@ use rustix::net::connect;
 use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_reuseport};
 
 use super::{ListenAddr, Socket};
-use crate::proxy::{privileges, reuseport};
+use crate::proxy::reuseport;
 
 /// Receive buffer size in bytes. The default holds only about 200 queries.
 const RECV_BUFFER_SIZE: usize = 1 << 20;
@@ -36,7 +36,7 @@ const DISCARD: u16 = 9;
 ///
 /// Returns an error if any other socket is bound there, even one that allows reuse.
 pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
-    let owner = privileges::random_uid();
+    let owner = shoal_sandbox::random_uid();
     let listen = |joins: bool| {
         listen_addr.listen(|socket| {
             listen_addr.set_freebind(socket)?;

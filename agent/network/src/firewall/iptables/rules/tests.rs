@@ -55,6 +55,7 @@ fn view(networks: Vec<Subnet>) -> FirewallModel {
         refused: BTreeSet::new(),
         source_ports: SourcePorts::default(),
         targets: BTreeSet::new(),
+        http_backends: None,
     }
 }
 

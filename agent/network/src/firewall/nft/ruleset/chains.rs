@@ -325,3 +325,10 @@ pub(super) const UNTRACK_VXLAN_IN: &str = "    udp dport OVERLAY_PORT ip hdrleng
 pub(super) const UNSPECIFIED: &str = "ip saddr 0.0.0.0/8 drop\n    ";
 /// Exempts link-local and unspecified sources from the reverse path check.
 pub(super) const NOT_LINK_LOCAL: &str = "ip6 saddr != { ::, fe80::/10 } ";
+
+/// Lets the HTTP ingress proxy connect only to routed ports. Open connections are unaffected.
+pub(super) const INGRESS_PROXY: &str = r#"  chain ingress_proxy {
+    type filter hook output priority filter - 1; policy accept;
+    tcp flags & (syn | ack) == syn meta skgid PROXY_GROUP FAMILY daddr . tcp dport != @http_backends reject with tcp reset
+  }
+"#;

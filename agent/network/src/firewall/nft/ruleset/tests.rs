@@ -110,6 +110,7 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         services: vec![Service { ports, ..service("web", endpoints) }],
         containers: vec![container("task1", &[(1, 11)])],
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     }
 }
@@ -170,6 +171,7 @@ fn generates_rules_for_one_network() {
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 12)])],
         overlay: None,
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "one_network.nft");
@@ -196,6 +198,7 @@ fn dual_stack_network_adds_ipv6_table() {
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
         overlay: Some(overlay),
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
@@ -211,6 +214,7 @@ fn isolates_networks() {
         services: Vec::new(),
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 13), (2, 13)])],
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "two_networks.nft");
@@ -321,6 +325,7 @@ fn published_ports_prefer_local_endpoints() {
         ],
         containers: vec![container("task1", &[(1, 11)])],
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "published_ports.nft");
@@ -337,6 +342,7 @@ fn routes_replies_through_forwarding_node() {
         services: vec![Service { ports, ..service("web", far) }],
         containers: Vec::new(),
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
@@ -359,6 +365,7 @@ fn vip_targets_endpoints_on_same_network() {
         services: vec![Service { vips: vips.into(), ..service("web", endpoints) }],
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "service_vip.nft");
@@ -377,6 +384,7 @@ fn omits_rules_without_endpoints() {
         services: vec![idle, Service { ports: vec![remote], ..elsewhere }],
         containers: Vec::new(),
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
@@ -461,6 +469,7 @@ fn declares_chains_before_maps() {
         ],
         containers: Vec::new(),
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
@@ -530,6 +539,7 @@ fn script_is_independent_of_input_order() {
             container("task9", &[(1, 19), (3, 19)]),
         ],
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: BTreeSet::new(),
     };
     let mut second = first.clone();

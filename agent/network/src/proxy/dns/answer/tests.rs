@@ -79,6 +79,7 @@ fn desired() -> Desired {
     let other = vec![endpoint("t7", 1, "other", [10, 3, 0, 13])];
     Desired {
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: Default::default(),
         overlay: None,
         networks: vec![network("front", 1), network("back", 2), network("other", 3)],
@@ -378,6 +379,7 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
         containers: vec![container("c", &[], &[("big", client.octets())])],
         overlay: None,
         remote_containers: Vec::new(),
+        http_backends: None,
         allocated: Default::default(),
     };
     let mut request = query("many", RecordType::A);

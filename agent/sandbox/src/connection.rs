@@ -1,38 +1,37 @@
 //! The agent's control connection to a proxy process.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream as StdUnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 
-use super::config::Config;
-use super::dns::DnsCounters;
-use super::pid_file::{self, Process};
-use super::protocol::{self, DRAIN, GET_COUNTERS, HAND_OVER, OK, SET_DNS, SET_LISTENERS, SOCKET};
-use super::sockets::SocketId;
-use super::{NAME, ProxyOptions};
+use crate::pid_file::{self, Process};
+use crate::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 
 const SOCKET_NAME: &str = "socket";
+/// Time after which an unresponsive proxy is considered hung. On a busy host it may not be
+/// scheduled for seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct ControlConn {
+/// A control connection. After any error, the process must be replaced.
+pub struct Connection {
     stream: UnixStream,
     process: Process,
     since: Instant,
-    /// The sockets already sent to the proxy. The next fields hold the last configuration sent.
-    sockets: BTreeSet<SocketId>,
-    names: Arc<[u8]>,
-    listeners: Arc<[u8]>,
 }
 
-impl ControlConn {
+pub(super) async fn with_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(RESPONSE_TIMEOUT, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+impl Connection {
     /// Connects to the proxy left by a previous agent.
     ///
     /// # Errors
@@ -51,19 +50,16 @@ impl ControlConn {
             stream: UnixStream::from_std(stream)?,
             process,
             since: Instant::now(),
-            sockets: BTreeSet::new(),
-            names: Arc::default(),
-            listeners: Arc::default(),
         })
     }
 
     /// Spawns a new proxy, records it as the current one and connects to it.
-    pub(super) fn start(setup: &ProxyOptions, version: &str) -> io::Result<Self> {
-        let listener = listen(&setup.dir)?;
-        let mut child = Command::new(&setup.program)
-            .arg0(NAME)
+    pub(super) fn start(program: &Path, name: &str, dir: &Path, version: &str) -> io::Result<Self> {
+        let listener = listen(dir)?;
+        let mut child = Command::new(program)
+            .arg0(name)
             // Unused by the proxy. Identifies it in `ps` output.
-            .arg(&setup.dir)
+            .arg(dir)
             .env_clear()
             .current_dir("/")
             .stdin(OwnedFd::from(listener))
@@ -75,8 +71,8 @@ impl ControlConn {
             let process = Process::from_pid(pid, version)?;
             // Record the process before configuring it. An unconfigured proxy exits by itself, so
             // none can leak.
-            pid_file::add(&setup.dir, &process)?;
-            Self::connect(process, &setup.dir)
+            pid_file::add(dir, &process)?;
+            Self::connect(process, dir)
         };
         let conn = recorded();
         if conn.is_err() {
@@ -102,50 +98,40 @@ impl ControlConn {
         loop {
             let frame = protocol::receive(&mut self.stream).await?;
             match (frame.kind, frame.socket) {
-                (SOCKET, Some(socket)) => {
-                    self.sockets.insert(super::sockets::id(&socket)?);
-                    sockets.push(socket);
-                }
+                (SOCKET, Some(socket)) => sockets.push(socket),
                 (OK, _) => return Ok(sockets),
                 _ => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
     }
 
-    /// Sends the changed parts of `config` and waits until the proxy has applied them.
-    pub(super) async fn send_config(&mut self, config: &Config) -> io::Result<()> {
-        for socket in &config.sockets {
-            if self.sockets.insert(socket.id()) {
-                protocol::send_socket(&self.stream, socket).await?;
-            }
-        }
-        // Send the DNS records first, so that clients of a new gateway are already known.
-        if self.names != config.names {
-            self.request(SET_DNS, &config.names).await?;
-            self.names = Arc::clone(&config.names);
-        }
-        if self.listeners != config.listeners {
-            self.request(SET_LISTENERS, &config.listeners).await?;
-            self.listeners = Arc::clone(&config.listeners);
-            self.sockets = config.sockets.iter().map(super::sockets::Socket::id).collect();
-        }
-        Ok(())
-    }
-
-    pub(super) async fn dns_counters(&mut self) -> io::Result<DnsCounters> {
-        protocol::send(&mut self.stream, GET_COUNTERS, &[]).await?;
-        Ok(serde_json::from_slice(&protocol::receive(&mut self.stream).await?.payload)?)
-    }
-
     /// Makes the proxy stop listening. It exits once its client connections have closed.
-    pub(super) async fn drain(&mut self) -> io::Result<()> {
-        self.request(DRAIN, &[]).await
+    pub(super) async fn drain(mut self) {
+        if let Err(error) = self.request(DRAIN, &[]).await {
+            tracing::warn!(%error, "proxy did not acknowledge the drain request; killing it");
+            self.kill().await;
+        }
     }
 
-    async fn request(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        protocol::send(&mut self.stream, kind, payload).await?;
-        match protocol::receive(&mut self.stream).await?.kind {
-            OK => Ok(()),
+    /// Passes a duplicate of a descriptor to the proxy.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the proxy has exited or is hung.
+    pub async fn send_socket(&self, socket: BorrowedFd<'_>) -> io::Result<()> {
+        with_timeout(protocol::send_socket(&self.stream, socket)).await
+    }
+
+    /// Sends a frame and returns the payload of the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the proxy has exited, is hung or sends an invalid response.
+    pub async fn request(&mut self, kind: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
+        with_timeout(protocol::send(&mut self.stream, kind, payload)).await?;
+        let response = with_timeout(protocol::receive(&mut self.stream)).await?;
+        match response.kind {
+            OK => Ok(response.payload),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }

@@ -12,8 +12,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use shoal_files::atomic;
 use tokio::time::{sleep, timeout};
 
-use super::SELF_EXE;
-
+const SELF_EXE: &str = "/proc/self/exe";
 const FILE: &str = "processes";
 /// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,8 +102,8 @@ pub(super) fn add(dir: &Path, process: &Process) -> io::Result<()> {
     atomic::replace_unsynced(&dir.join(FILE), text)
 }
 
-/// Kills all recorded processes.
-pub(super) async fn kill_all(dir: &Path) {
+/// Kills all processes that are recorded in the runtime directory `dir`.
+pub async fn kill_all(dir: &Path) {
     for process in list(dir) {
         process.kill().await;
     }

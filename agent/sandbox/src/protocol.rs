@@ -17,29 +17,27 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 /// Success response to every frame except [`SOCKET`].
-pub(super) const OK: u8 = 0;
-/// Frame that carries a listening or upstream socket.
-pub(super) const SOCKET: u8 = b'S';
+pub const OK: u8 = 0;
+/// Frame that carries a socket or another file descriptor.
+pub const SOCKET: u8 = b'S';
 /// Request for all listening sockets. They are sent before the response.
-pub(super) const HAND_OVER: u8 = b'H';
+pub const HAND_OVER: u8 = b'H';
 /// Request to stop listening and to exit once all client connections have closed.
-pub(super) const DRAIN: u8 = b'F';
-/// Payload: [`crate::proxy::dns::DnsConfig`].
-pub(super) const SET_DNS: u8 = b'N';
-/// Payload: [`super::config::Listeners`].
-pub(super) const SET_LISTENERS: u8 = b'P';
-/// Request for [`crate::DnsCounters`], which are the payload of the response.
-pub(super) const GET_COUNTERS: u8 = b'C';
+pub const DRAIN: u8 = b'F';
 
 const HEADER_LEN: usize = 5;
-/// Maximum payload size in bytes, well above any cluster's DNS configuration.
+/// Maximum payload size in bytes, well above any cluster's configuration.
 const MAX_PAYLOAD_LEN: u32 = 256 << 20;
 
+/// A received frame.
 #[derive(Debug)]
-pub(super) struct Frame {
-    pub(super) kind: u8,
-    pub(super) payload: Vec<u8>,
-    pub(super) socket: Option<OwnedFd>,
+pub struct Frame {
+    /// The frame type.
+    pub kind: u8,
+    /// The payload, whose format depends on the type.
+    pub payload: Vec<u8>,
+    /// The descriptor of a [`SOCKET`] frame.
+    pub socket: Option<OwnedFd>,
 }
 
 fn head(kind: u8, length: u32) -> [u8; HEADER_LEN] {
@@ -47,7 +45,8 @@ fn head(kind: u8, length: u32) -> [u8; HEADER_LEN] {
     [kind, a, b, c, d]
 }
 
-pub(super) async fn send(stream: &mut UnixStream, kind: u8, payload: &[u8]) -> io::Result<()> {
+/// Sends a frame. Returns an error if the peer has disconnected.
+pub async fn send(stream: &mut UnixStream, kind: u8, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
     // The header is written and read separately, because reading past it could discard a socket
     // that follows.
@@ -55,7 +54,8 @@ pub(super) async fn send(stream: &mut UnixStream, kind: u8, payload: &[u8]) -> i
     stream.write_all(payload).await
 }
 
-pub(super) async fn send_socket(stream: &UnixStream, socket: impl AsFd) -> io::Result<()> {
+/// Sends a [`SOCKET`] frame. Returns an error if the peer has disconnected.
+pub async fn send_socket(stream: &UnixStream, socket: impl AsFd) -> io::Result<()> {
     let sockets = [socket.as_fd()];
     let send = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -71,7 +71,7 @@ pub(super) async fn send_socket(stream: &UnixStream, socket: impl AsFd) -> io::R
 }
 
 /// Reads the next frame. Returns an error if the peer has disconnected.
-pub(super) async fn receive(stream: &mut UnixStream) -> io::Result<Frame> {
+pub async fn receive(stream: &mut UnixStream) -> io::Result<Frame> {
     let shared: &UnixStream = stream;
     let (head, socket) = shared.async_io(Interest::READABLE, || receive_head(shared)).await?;
     let [kind, length @ ..] = head;
@@ -106,7 +106,6 @@ mod tests {
     use std::net::UdpSocket;
 
     use super::*;
-    use crate::proxy::sockets::id;
 
     #[tokio::test]
     async fn round_trips_frames_and_sockets() {
@@ -114,20 +113,21 @@ mod tests {
         let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         let large = vec![7; 1 << 20];
         let sent = async {
-            send(&mut one, SET_DNS, b"first").await.unwrap();
+            send(&mut one, DRAIN, b"first").await.unwrap();
             for socket in &sockets {
                 send_socket(&one, socket).await.unwrap();
             }
-            send(&mut one, SET_LISTENERS, &large).await.unwrap();
+            send(&mut one, OK, &large).await.unwrap();
             drop(one);
         };
         let received = async {
             let first = receive(&mut other).await.unwrap();
-            assert_eq!((first.kind, first.payload.as_slice()), (SET_DNS, &b"first"[..]));
+            assert_eq!((first.kind, first.payload.as_slice()), (DRAIN, &b"first"[..]));
             for socket in &sockets {
                 let frame = receive(&mut other).await.unwrap();
                 assert_eq!(frame.kind, SOCKET);
-                assert_eq!(id(frame.socket.unwrap()).unwrap(), id(socket).unwrap());
+                let received = UdpSocket::from(frame.socket.unwrap());
+assert_eq!(received.local_addr().unwrap(), socket.local_addr().unwrap());
             }
             assert_eq!(receive(&mut other).await.unwrap().payload, large);
             let end = receive(&mut other).await.unwrap_err();
@@ -138,7 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_malformed_frames() {
-        for bytes in [&[SET_DNS, 0xff, 0xff, 0xff, 0xff][..], &[SET_DNS, 1]] {
+        for bytes in [&[DRAIN, 0xff, 0xff, 0xff, 0xff][..], &[DRAIN, 1]] {
             let (mut one, mut other) = UnixStream::pair().unwrap();
             one.write_all(bytes).await.unwrap();
             assert_eq!(receive(&mut other).await.unwrap_err().kind(), ErrorKind::InvalidData);

@@ -1,0 +1,59 @@
+//! The entry point of a proxy process.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::{AsFd, RawFd};
+use std::os::unix::net::UnixListener;
+
+use crate::privileges;
+
+/// Applies a seccomp profile in Docker's format to the calling process.
+pub type Confine = fn(&str) -> io::Result<()>;
+
+/// The identity and restrictions of a kind of proxy process.
+#[derive(Debug, Clone, Copy)]
+pub struct Profile {
+    /// `argv[0]` and name of the process.
+    pub name: &'static str,
+    /// Its GID, and its UID if a random UID is not available.
+    pub id: u32,
+    /// Its seccomp profile in Docker's format.
+    pub seccomp: &'static str,
+}
+
+impl Profile {
+    /// Returns unless this process was started under the profile's name. Otherwise drops
+    /// privileges, calls `run` with the control socket and exits. Must be called first in `main`.
+    pub fn run_if_selected(self, confine: Confine, run: fn(UnixListener) -> io::Result<()>) {
+        if std::env::args_os().next().is_none_or(|name| name != self.name) {
+            return;
+        }
+        let result = self.prepare(confine).and_then(run);
+        if let Err(error) = &result {
+            // The parent agent logs stderr, if it is still running.
+            let _ = writeln!(io::stderr(), "{error}");
+        }
+        std::process::exit(result.is_err().into())
+    }
+
+    /// Detaches from the agent, drops privileges and returns the control socket.
+    fn prepare(self, confine: Confine) -> io::Result<UnixListener> {
+    // Close descriptors leaked by the agent or its libraries, because the proxy outlives it.
+    let open = fs::read_dir("/proc/self/fd")?.flatten();
+    let open = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    for inherited in open.filter(|number| *number > 2).collect::<Vec<_>>() {
+        // The descriptor used to list the directory is already closed.
+        let _ = nix::unistd::close(inherited);
+    }
+    let agents = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+    nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
+    agents.set_nonblocking(true)?;
+    // Detach from the agent's terminal and its signals. The process is not a session leader yet.
+    let _ = rustix::process::setsid();
+        rustix::thread::set_name(&CString::new(self.name)?)?;
+        privileges::drop_privileges(self.id)?;
+        confine(self.seccomp)?;
+        Ok(agents)
+    }
+}
