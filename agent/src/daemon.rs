@@ -11,10 +11,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
+use shoal_ingress::{Ingress, IngressOptions};
 use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
 use shoal_manager::keys::UnlockKey;
-use shoal_network::{Engine, EngineConfig};
+use shoal_network::{Engine, EngineConfig, Protocol};
+use shoal_proto::v1::NodeWarnings;
 use shoal_runtime::{Runtime, RuntimeConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
@@ -33,8 +35,9 @@ use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    HealthResults, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses, Ports, Reports,
-    Restarts, Shared, StateFiles, StatusStore, UsernsPolicy, Volumes, WritableDirStore, disk,
+    HealthResults, IngressDrain, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses,
+    Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy, Volumes,
+    WritableDirStore, disk,
 };
 use crate::engine::ops::usage::UsageMonitor;
 use crate::engine::standalone::StandaloneContainers;
@@ -50,6 +53,8 @@ use crate::{host, server, session};
 
 /// Name of the local socket through which this node pulls from the cluster registry.
 const REGISTRY_SOCKET: &str = "registry.sock";
+/// Directory of the ingress proxy within the run directory.
+const INGRESS_DIR: &str = "ingress";
 /// Time allowed for open connections to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -352,6 +357,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     // Continue with the other containers if one fails.
     let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
+    shoal_ingress::kill_all(&config.run_dir.join(INGRESS_DIR)).await;
     let network = network.remove_all().await;
     runtime.close();
     result.into_iter().collect::<Result<(), _>>()?;
@@ -366,6 +372,23 @@ fn check_root() -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+async fn open_ingress(
+    config: &Config,
+    runtime: &Runtime,
+    warnings: watch::Sender<NodeWarnings>,
+) -> anyhow::Result<Ingress> {
+    let options = IngressOptions {
+        program: runtime.binary_path(),
+        run_dir: config.run_dir.join(INGRESS_DIR),
+        access_log: config.data_dir.join("ingress-access.log"),
+        port_owner: |port| shoal_network::port_owner(Protocol::Tcp, port),
+        report: Box::new(move |error| {
+            warnings.send_modify(|all| error.clone_into(&mut all.ingress))
+        }),
+    };
+    Ingress::open(options).await.context("cannot supervise the ingress proxy")
 }
 
 fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
@@ -441,6 +464,7 @@ async fn open_node(
     let warnings = watch::Sender::default();
     let running = runtime.list()?;
     let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
+    let ingress = open_ingress(config, &runtime, warnings.clone()).await?;
     Ok(Node::new(Shared {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
@@ -453,6 +477,8 @@ async fn open_node(
         images,
         network,
         fabric,
+        ingress,
+        ingress_drain: IngressDrain::default(),
         generic_resources: config.generic_resources.clone(),
         labels: config.labels.clone(),
         metrics_listen: config.metrics_listen,

@@ -20,11 +20,11 @@ use config::{Arguments, hide_secret_args};
 use host::logging;
 
 fn main() -> ExitCode {
-    // Shims and the proxy run this same binary, so these calls must come first.
+    // Shims and the proxies run this same binary, so these calls must come first.
     shoal_runtime::run_if_shim();
-    shoal_network::run_if_proxy(|profile| {
-        shoal_runtime::confine(profile).map_err(std::io::Error::other)
-    });
+    let confine = |profile: &str| shoal_runtime::confine(profile).map_err(std::io::Error::other);
+    shoal_network::run_if_proxy(confine);
+    shoal_ingress::run_if_proxy(confine);
     if std::env::args_os().nth(1).is_some_and(|argument| argument == trial::SUBCOMMAND) {
         return trial::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }

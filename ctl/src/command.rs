@@ -10,6 +10,7 @@ mod dial_stdio;
 mod events;
 mod image;
 mod info;
+mod ingress;
 mod inspect;
 mod login;
 mod logs;
@@ -172,6 +173,9 @@ enum Command {
     /// Join images for different platforms into one image
     #[command(subcommand)]
     Manifest(manifest::Command),
+    /// Manage HTTP and HTTPS routes and their certificates
+    #[command(subcommand)]
+    Ingress(ingress::Command),
     /// Manage the built-in registry and its users
     #[command(subcommand)]
     Registry(registry::Command),
@@ -330,6 +334,7 @@ async fn dispatch(
         Command::Pull(args) => image::pull::run(client, args).await,
         Command::Push(args) => image::push::run(client, args).await,
         Command::Manifest(command) => manifest::run(client, command).await,
+        Command::Ingress(command) => ingress::run(client, command).await,
         Command::Registry(command) => registry::run(client, command).await,
         Command::Dashboard(args) => dashboard::run(client, args).await,
         Command::PortForward(args) => port_forward::run(client, args).await,

@@ -415,7 +415,7 @@ impl Agent {
     /// Kills the shims and proxies, which would otherwise outlive the agent.
     fn kill_containers(&self) {
         let agent_dir = self.dir().to_string_lossy().into_owned();
-        for name in ["shoal-shim", "shoal-proxy"] {
+        for name in ["shoal-shim", "shoal-proxy", "shoal-ingress"] {
             for pid in processes(name, &agent_dir) {
                 // The process may already have exited.
                 let _ = Command::new("kill").args(["-9", &pid.to_string()]).output();

@@ -45,6 +45,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             "Dispatcher",
             "Raft",
             "Alerts",
+            "Ingress",
             "Secrets",
             "Configs",
             "Stacks",
@@ -63,7 +64,9 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager
         }
-        "Alerts" | "Tokens" | "Secrets" | "Configs" | "Stacks" => client == Peer::Manager,
+        "Alerts" | "Tokens" | "Ingress" | "Secrets" | "Configs" | "Stacks" => {
+            client == Peer::Manager
+        }
         "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };

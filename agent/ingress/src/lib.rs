@@ -1,3 +1,14 @@
-//! HTTP and HTTPS reverse proxy.
+//! The HTTP(S) ingress of one node: a reverse proxy in an unprivileged process that outlives the
+//! agent, and the agent's handle to it.
+//!
+//! The agent opens the listening sockets and the access log, and sends changes to the
+//! configuration. The process has no store and makes no decisions.
 
+mod control;
+mod process;
 pub mod proxy;
+mod supervisor;
+
+pub use process::run_if_proxy;
+pub use shoal_sandbox::kill_all;
+pub use supervisor::{Ingress, IngressOptions};

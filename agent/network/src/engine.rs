@@ -327,7 +327,8 @@ impl Engine {
         applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
         self.shared.applied_networks.send_replace(networks);
-        applied.is_forwarding = views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
+        applied.is_forwarding =
+            views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
         self.shared.flows.update(Destinations::new(&reachable, &views));
         self.shared.flows.flush_reassigned().await;
         let peers = others.map(|others| others.peers.clone()).unwrap_or_default();

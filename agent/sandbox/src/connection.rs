@@ -46,11 +46,7 @@ impl Connection {
         let (_dir, path) = short_path(dir, SOCKET_NAME)?;
         let stream = StdUnixStream::connect(path)?;
         stream.set_nonblocking(true)?;
-        Ok(Self {
-            stream: UnixStream::from_std(stream)?,
-            process,
-            since: Instant::now(),
-        })
+        Ok(Self { stream: UnixStream::from_std(stream)?, process, since: Instant::now() })
     }
 
     /// Spawns a new proxy, records it as the current one and connects to it.

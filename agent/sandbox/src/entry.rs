@@ -39,18 +39,18 @@ impl Profile {
 
     /// Detaches from the agent, drops privileges and returns the control socket.
     fn prepare(self, confine: Confine) -> io::Result<UnixListener> {
-    // Close descriptors leaked by the agent or its libraries, because the proxy outlives it.
-    let open = fs::read_dir("/proc/self/fd")?.flatten();
-    let open = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    for inherited in open.filter(|number| *number > 2).collect::<Vec<_>>() {
-        // The descriptor used to list the directory is already closed.
-        let _ = nix::unistd::close(inherited);
-    }
-    let agents = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
-    agents.set_nonblocking(true)?;
-    // Detach from the agent's terminal and its signals. The process is not a session leader yet.
-    let _ = rustix::process::setsid();
+        // Close descriptors leaked by the agent or its libraries, because the proxy outlives it.
+        let open = fs::read_dir("/proc/self/fd")?.flatten();
+        let open = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+        for inherited in open.filter(|number| *number > 2).collect::<Vec<_>>() {
+            // The descriptor used to list the directory is already closed.
+            let _ = nix::unistd::close(inherited);
+        }
+        let agents = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
+        nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
+        agents.set_nonblocking(true)?;
+        // Detach from the agent's terminal and its signals. The process is not a session leader yet.
+        let _ = rustix::process::setsid();
         rustix::thread::set_name(&CString::new(self.name)?)?;
         privileges::drop_privileges(self.id)?;
         confine(self.seccomp)?;

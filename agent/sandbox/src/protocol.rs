@@ -127,7 +127,7 @@ mod tests {
                 let frame = receive(&mut other).await.unwrap();
                 assert_eq!(frame.kind, SOCKET);
                 let received = UdpSocket::from(frame.socket.unwrap());
-assert_eq!(received.local_addr().unwrap(), socket.local_addr().unwrap());
+                assert_eq!(received.local_addr().unwrap(), socket.local_addr().unwrap());
             }
             assert_eq!(receive(&mut other).await.unwrap().payload, large);
             let end = receive(&mut other).await.unwrap_err();

@@ -3,6 +3,7 @@
 mod cluster_view;
 pub(crate) mod disk;
 mod health_results;
+mod ingress_drain;
 mod leader_client;
 mod lease;
 mod log_shipper;
@@ -26,6 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
+use shoal_ingress::Ingress;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
@@ -38,6 +40,7 @@ use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
 pub(crate) use health_results::HealthResults;
+pub(crate) use ingress_drain::IngressDrain;
 pub(crate) use leader_client::{LeaderClient, LeaderError};
 pub(crate) use lease::Lease;
 pub(crate) use log_shipper::{LogShipper, LogSource};
@@ -72,6 +75,9 @@ pub(crate) struct Shared {
     pub(crate) builder: Builder,
     pub(crate) network: Engine,
     pub(crate) fabric: NodeNetwork,
+    /// The proxy of the HTTP(S) ingress.
+    pub(crate) ingress: Ingress,
+    pub(crate) ingress_drain: IngressDrain,
     pub(crate) ports: Ports,
     pub(crate) volumes: Volumes,
     /// Running volume operations by ID, or `None` until a manager has sent them.

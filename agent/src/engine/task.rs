@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_core::lookup::{self, LookupError, TaskNames};
-use shoal_proto::v1::{Assignments, Task, TaskState};
+use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -132,6 +132,12 @@ impl Tasks {
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
         let desired = self.assigned.network(&own, self.node.address(), allocated, find);
+        self.node.ingress_drain.update(self.assigned.routed_tasks(), &desired);
+        // The ingress proxy stops before its firewall rules are removed, and starts after they are
+        // added.
+        if !self.assigned.has_routes() {
+            self.node.ingress.apply(ProxyUpdate::default()).await;
+        }
         let network_error = match self.node.fabric.set_cluster(desired).await {
             Ok(report) => {
                 for error in report.ports {
@@ -147,6 +153,9 @@ impl Tasks {
             tracing::error!("{message}");
         }
         self.node.network_error.send_replace(network_error);
+        if let Some(config) = self.assigned.ingress_config() {
+            self.node.ingress.apply(config).await;
+        }
         self.node.cluster.send_if_modified(|known| {
             let now = self.assigned.view(&own);
             let differs = *known != now;
@@ -229,6 +238,7 @@ impl Tasks {
             // Clean up even if the worker panicked.
             let _ = worker.handle.await;
             node.leaving().remove(&id);
+            node.ingress_drain.remove(&id);
             cleanup::purge(&node, &id).await;
         });
     }

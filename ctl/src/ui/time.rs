@@ -22,6 +22,14 @@ pub(crate) fn age(stamp: &Timestamp) -> String {
     human(SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default())
 }
 
+/// Formats a past or future time, such as `5 seconds ago` or `in 2 months`.
+pub(crate) fn relative(stamp: &Timestamp) -> String {
+    match system_time(stamp).duration_since(SystemTime::now()) {
+        Ok(left) => format!("in {}", human(left)).to_lowercase(),
+        Err(_) => ago(Some(stamp)).to_lowercase(),
+    }
+}
+
 /// Formats a duration with Docker's rounding, such as `About a minute` or `3 hours`.
 fn human(age: Duration) -> String {
     let seconds = age.as_secs();

@@ -139,8 +139,9 @@ impl Issuer {
 /// Returns the error of the first challenge that has failed.
 async fn check_challenges(order: &mut Order) -> Result<(), IssueError> {
     let mut authorizations = order.authorizations();
-    while let Some(Ok(authorization)) = authorizations.next().await {
-        if let Some(problem) = authorization.challenges.iter().find_map(|one| one.error.clone()) {
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        let Ok(state) = authorization.refresh().await else { break };
+        if let Some(problem) = state.challenges.iter().find_map(|one| one.error.clone()) {
             return Err(IssueError::Problem(Box::new(problem)));
         }
     }

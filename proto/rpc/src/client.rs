@@ -15,6 +15,7 @@ use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::images_client::ImagesClient;
+use shoal_proto::v1::ingress_client::IngressClient;
 use shoal_proto::v1::lock_client::LockClient;
 use shoal_proto::v1::secrets_client::SecretsClient;
 use shoal_proto::v1::stacks_client::StacksClient;
@@ -60,6 +61,8 @@ pub struct Client {
     pub configs: ConfigsClient<Transport>,
     /// The image API.
     pub images: ImagesClient<Transport>,
+    /// Routes and certificates of the HTTP(S) ingress.
+    pub ingress: IngressClient<Transport>,
     /// The node's containers.
     pub containers: ContainersClient<Transport>,
     /// The node's volumes.
@@ -88,6 +91,7 @@ impl Client {
             secrets: client!(SecretsClient),
             configs: client!(ConfigsClient),
             images: client!(ImagesClient),
+            ingress: client!(IngressClient),
             containers: client!(ContainersClient),
             volumes: client!(VolumesClient),
             stats: client!(StatsClient),

@@ -197,7 +197,8 @@ impl FirewallModel {
             .restricted_devices
             .get(&Family::V6)
             .is_some_and(|restricted_devices| !restricted_devices.is_empty());
-        let v6 = host.has_ipv6 && (is_closed || !desired.networks.is_empty() || desired.http_backends.is_some());
+        let v6 = host.has_ipv6
+            && (is_closed || !desired.networks.is_empty() || desired.http_backends.is_some());
         let families = [Some(Family::V4), v6.then_some(Family::V6)];
         let view = |family| Self::for_family(family, desired, marks, host);
         families.into_iter().flatten().map(view).collect()
@@ -205,7 +206,10 @@ impl FirewallModel {
 
     /// Returns whether no rules are needed.
     pub(crate) fn is_idle(&self) -> bool {
-        self.networks.is_empty() && self.restricted_devices.is_empty() && !self.has_peers() && self.http_backends.is_none()
+        self.networks.is_empty()
+            && self.restricted_devices.is_empty()
+            && !self.has_peers()
+            && self.http_backends.is_none()
     }
 
     /// Returns whether there are peers, which trust this node's overlay traffic.

@@ -40,7 +40,8 @@ impl Supervisor {
         done: watch::Sender<u64>,
     ) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (program, dir) = (setup.program.clone(), setup.dir.clone());
-        let (mut process, inherited) = shoal_sandbox::Supervisor::adopt(PROFILE, program, dir).await?;
+        let (mut process, inherited) =
+            shoal_sandbox::Supervisor::adopt(PROFILE, program, dir).await?;
         let mut sent = SentConfig::default();
         if process.current().is_some() {
             sent.sockets.extend(inherited.iter().flat_map(sockets::id));

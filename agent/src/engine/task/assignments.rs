@@ -1,14 +1,16 @@
 //! The node's assignments; [`desired_network`] derives their network state.
 
 mod desired_network;
+mod http_ingress;
 mod stable_address;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, Network, Payload, Peer,
-    ServiceFrontend, Task, TaskStatus, VolumeStep,
+    AssignmentChange, Assignments, ClusterVolume, Container, Endpoint, IngressSettings, Network,
+    Payload, Peer, ProxyCertificate, ServiceFrontend, Task, TaskStatus, VolumeStep,
 };
 
 pub(crate) use desired_network::mtu;
@@ -36,6 +38,10 @@ pub(crate) struct Assigned {
     volumes: BTreeMap<String, ClusterVolume>,
     /// Running volume operations. They are not saved, so they are unknown after a restart.
     volume_steps: Option<Vec<VolumeStep>>,
+    /// Settings of the HTTP ingress. Like its certificates and password files, they are not saved,
+    /// so they are unknown after a restart.
+    ingress: Option<IngressSettings>,
+    certificates: BTreeMap<String, Arc<ProxyCertificate>>,
 }
 
 impl Assigned {
@@ -71,6 +77,7 @@ impl Assigned {
             *self = Self { epoch: assignments.epoch, ..Self::default() };
             // Only saved assignments have no sequence number.
             self.volume_steps = (assignments.sequence > 0).then(Vec::new);
+            self.ingress = (assignments.sequence > 0).then(IngressSettings::default);
         }
         for change in assignments.changes.into_iter().filter_map(|change| change.change) {
             match change {
@@ -94,6 +101,11 @@ impl Assigned {
                 Change::Peer(peer) => drop(self.peers.insert(peer.node_id.clone(), peer)),
                 Change::Volume(volume) => drop(self.volumes.insert(volume.id.clone(), volume)),
                 Change::VolumeSteps(all) => self.volume_steps = Some(all.steps),
+                Change::IngressSettings(settings) => self.ingress = Some(settings),
+                Change::Certificate(one) => {
+                    drop(self.certificates.insert(one.id.clone(), one.into()))
+                }
+                Change::RemoveCertificate(id) => drop(self.certificates.remove(&id)),
                 Change::RemoveVolume(id) => drop(self.volumes.remove(&id)),
                 Change::RemovePeer(id) => drop(self.peers.remove(&id)),
                 Change::RemovePayload(id) => drop(self.payloads.remove(&id)),
@@ -154,7 +166,9 @@ impl Assigned {
     /// disk.
     pub(crate) fn to_message(&self) -> Assignments {
         let networks = self.networks.values().cloned().map(Change::Network);
-        let frontends = self.frontends.values().cloned().map(Change::Frontend);
+        let frontends = self.frontends.values().map(|service| {
+            Change::Frontend(ServiceFrontend { password_files: BTreeMap::new(), ..service.clone() })
+        });
         let endpoints = self.endpoints.values().cloned().map(Change::Endpoint);
         let tasks = self.tasks.values().cloned().map(Change::Task);
         let payloads = self.payloads.values().map(stub).map(Change::Payload);

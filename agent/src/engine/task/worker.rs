@@ -387,6 +387,9 @@ impl Worker {
             }
         };
         drop(checks);
+        if matches!(end, StopReason::Shutdown) {
+            self.node.ingress_drain.wait(&self.task.id, self.status.pid).await;
+        }
         match end {
             StopReason::Exited(_) => {}
             StopReason::Shutdown | StopReason::Unhealthy(_) | StopReason::PortConflict(_) => {

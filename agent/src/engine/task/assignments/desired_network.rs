@@ -56,6 +56,7 @@ impl Assigned {
                 .attachments()
                 .filter_map(|allocated| self::address(&allocated.address))
                 .collect(),
+            http_backends: self.http_backends(),
             overlay: address.map(|address| self.overlay(&placed, own, address, find)),
         }
     }
@@ -273,7 +274,7 @@ fn by_service<'a>(endpoints: &[&'a Endpoint]) -> BTreeMap<&'a str, Vec<&'a Endpo
     services
 }
 
-fn is_ready(endpoint: &Endpoint) -> bool {
+pub(super) fn is_ready(endpoint: &Endpoint) -> bool {
     matches!(endpoint.state(), EndpointState::Ready | EndpointState::Lost)
 }
 

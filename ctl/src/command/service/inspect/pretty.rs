@@ -88,6 +88,7 @@ pub(super) fn page(
         },
     );
     page.list("Ports", service.ports.iter().map(port));
+    page.list("Routes", spec.routes.iter().map(|route| format!("{}{}", route.host, route.path)));
     page.into_text()
 }
 

@@ -27,13 +27,19 @@ impl RuleBuilder<'_> {
     pub(super) fn confine_ingress_proxy(&mut self) {
         let Some(backends) = &self.view.http_backends else { return };
         let (group, chain) = (shoal_sandbox::INGRESS_PROXY_ID, self.chains.named("HTTP-PROXY"));
-        let connects = format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN -m owner --gid-owner {group}");
+        let connects =
+            format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN -m owner --gid-owner {group}");
         self.add(Table::Filter, "OUTPUT", format!("{connects} -j {chain}"));
         for backend in backends {
-            let rule = format!("-d {} -p tcp -m tcp --dport {} -j RETURN", backend.ip(), backend.port());
+            let rule =
+                format!("-d {} -p tcp -m tcp --dport {} -j RETURN", backend.ip(), backend.port());
             self.add(Table::Filter, "HTTP-PROXY", rule);
         }
-        self.add(Table::Filter, "HTTP-PROXY", "-p tcp -j REJECT --reject-with tcp-reset".to_owned());
+        self.add(
+            Table::Filter,
+            "HTTP-PROXY",
+            "-p tcp -j REJECT --reject-with tcp-reset".to_owned(),
+        );
     }
 
     /// Lets a container send ICMP errors only about its own connections. Conntrack treats such

@@ -1,0 +1,43 @@
+//! The control frames that the agent sends to the proxy, in addition to those of
+//! [`shoal_sandbox::protocol`].
+
+use std::collections::BTreeMap;
+
+use shoal_proto::v1::ProxyUpdate;
+use shoal_sandbox::{INGRESS_PROXY_ID, Profile};
+
+/// The seccomp profile forbids opening files, exec, bind and listen, and allows only TCP sockets.
+pub(crate) const PROFILE: Profile =
+    Profile { name: "shoal-ingress", id: INGRESS_PROXY_ID, seccomp: include_str!("seccomp.json") };
+
+/// Applies an encoded [`ProxyUpdate`]. The response describes the entries that were rejected.
+pub(crate) const UPDATE: u8 = b'U';
+/// Replaces the HTTP listener with the descriptor sent before, or closes it if there is none.
+pub(crate) const SET_HTTP: u8 = b'P';
+/// Replaces the HTTPS listener with the descriptor sent before, or closes it if there is none.
+pub(crate) const SET_HTTPS: u8 = b'T';
+/// Replaces the access log with the descriptor sent before.
+pub(crate) const SET_ACCESS_LOG: u8 = b'L';
+/// Requests the counters of all routes as JSON.
+pub(crate) const GET_STATS: u8 = b'C';
+
+/// Returns the update that turns one full configuration into another.
+pub(crate) fn difference(old: &ProxyUpdate, new: &ProxyUpdate) -> ProxyUpdate {
+    ProxyUpdate {
+        full: false,
+        settings: new.settings.clone().filter(|_| old.settings != new.settings),
+        routes: changed(&old.routes, &new.routes),
+        endpoints: changed(&old.endpoints, &new.endpoints),
+        certificates: changed(&old.certificates, &new.certificates),
+    }
+}
+
+fn changed<T: Clone + Default + PartialEq>(
+    old: &BTreeMap<String, T>,
+    new: &BTreeMap<String, T>,
+) -> BTreeMap<String, T> {
+    let removed = old.keys().filter(|key| !new.contains_key(*key));
+    let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(*value));
+    let changed = changed.map(|(key, value)| (key.clone(), value.clone()));
+    changed.chain(removed.map(|key| (key.clone(), T::default()))).collect()
+}

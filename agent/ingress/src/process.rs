@@ -1,0 +1,125 @@
+//! The proxy process. It keeps serving its last configuration while the agent is stopped.
+
+mod access_log;
+mod config;
+mod workers;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixListener as StdUnixListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use shoal_proto::v1::ProxyUpdate;
+use shoal_sandbox::Confine;
+use shoal_sandbox::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{sleep, timeout};
+
+use self::access_log::AccessLog;
+use self::config::Config;
+use self::workers::{Listener, Workers};
+use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE};
+use crate::proxy::{Proxy, Scheme};
+
+/// How long a process without listeners waits for an agent before it exits.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the proxy and exits if this process was started as the proxy, and returns otherwise. Must
+/// be called before `main` starts a thread.
+pub fn run_if_proxy(confine: Confine) {
+    PROFILE.run_if_selected(confine, run);
+}
+
+fn run(agents: StdUnixListener) -> io::Result<()> {
+    let server = Server::new()?;
+    workers::runtime()?.block_on(async { server.run(UnixListener::from_std(agents)?).await })
+}
+
+struct Server {
+    proxy: Proxy,
+    config: Config,
+    workers: Workers,
+    access_log: Arc<AccessLog>,
+    http: Option<Listener>,
+    https: Option<Listener>,
+}
+
+impl Server {
+    fn new() -> io::Result<Self> {
+        let access_log = Arc::new(AccessLog::default());
+        let log = Arc::clone(&access_log);
+        let proxy = Proxy::new(Box::new(move |line| log.push(line))).map_err(io::Error::other)?;
+        let (config, workers) = (Config::default(), Workers::start()?);
+        Ok(Self { proxy, config, workers, access_log, http: None, https: None })
+    }
+
+    /// Serves until an agent requests a drain and all clients have disconnected.
+    async fn run(mut self, agents: UnixListener) -> io::Result<()> {
+        loop {
+            match timeout(IDLE_TIMEOUT, agents.accept()).await {
+                Ok(Ok((mut agent, _))) => {
+                    if self.handle_agent(&mut agent).await.is_ok() {
+                        break;
+                    }
+                }
+                Ok(Err(_)) => sleep(ACCEPT_RETRY_INTERVAL).await,
+                Err(_) if self.http.is_none() && self.https.is_none() => return Ok(()),
+                Err(_) => {}
+            }
+        }
+        drop(agents);
+        for listener in [self.http, self.https].into_iter().flatten() {
+            listener.close().await;
+        }
+        self.proxy.shutdown().await;
+        Ok(())
+    }
+
+    /// Handles an agent's requests until it requests a drain. Returns an error if the agent
+    /// disconnects or sends an invalid frame.
+    async fn handle_agent(&mut self, agent: &mut UnixStream) -> io::Result<()> {
+        let mut received = None;
+        loop {
+            let frame = protocol::receive(agent).await?;
+            let mut response = Vec::new();
+            match frame.kind {
+                SOCKET => {
+                    received = frame.socket;
+                    continue;
+                }
+                HAND_OVER => {
+                    for listener in self.http.iter().chain(&self.https) {
+                        protocol::send_socket(agent, &listener.socket).await?;
+                    }
+                }
+                DRAIN => return protocol::send(agent, OK, &[]).await,
+                UPDATE => {
+                    response = self.update(ProxyUpdate::decode(&*frame.payload)?).into_bytes()
+                }
+                SET_HTTP => self.http = self.listen(received.take(), Scheme::Http)?,
+                SET_HTTPS => self.https = self.listen(received.take(), Scheme::Https)?,
+                SET_ACCESS_LOG => {
+                    self.access_log
+                        .open(received.take().ok_or(io::ErrorKind::InvalidData)?.into())?;
+                }
+                GET_STATS => response = serde_json::to_vec(&self.proxy.stats())?,
+                _ => return Err(io::ErrorKind::InvalidData.into()),
+            }
+            protocol::send(agent, OK, &response).await?;
+        }
+    }
+
+    /// Applies the valid parts of an update, and describes the others.
+    fn update(&mut self, update: ProxyUpdate) -> String {
+        let changes = self.config.update(update).into_iter();
+        let errors = changes.filter_map(|change| self.proxy.apply(change).err());
+        errors.map(|error| error.to_string()).collect::<Vec<_>>().join("; ")
+    }
+
+    fn listen(&self, socket: Option<OwnedFd>, scheme: Scheme) -> io::Result<Option<Listener>> {
+        socket.map(|socket| self.workers.serve(&self.proxy, socket.into(), scheme)).transpose()
+    }
+}

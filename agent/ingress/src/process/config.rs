@@ -1,0 +1,148 @@
+//! Translates the agent's updates, which are per service, into the proxy's changes, which are per
+//! host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::api::time::std_duration;
+use shoal_proto::spec::route::parse_range;
+use shoal_proto::v1::{HttpRoute, IngressSettings, ProxyRoutes, ProxyUpdate, RouteTls};
+
+use crate::control::difference;
+use crate::proxy::{CertificatePem, Change, Redirect, Route, Settings};
+
+/// The configuration that the proxy has applied.
+#[derive(Default)]
+pub(super) struct Config {
+    applied: ProxyUpdate,
+    hosts: BTreeMap<String, Vec<Route>>,
+    challenges: BTreeMap<String, String>,
+}
+
+impl Config {
+    /// Records an update and returns its changes. A route is added after its endpoints and its
+    /// certificate, and moves between services in one change.
+    pub(super) fn update(&mut self, update: ProxyUpdate) -> Vec<Change> {
+        let update = if update.full { difference(&self.applied, &update) } else { update };
+        let mut changes = Vec::from_iter(update.settings.as_ref().map(settings));
+        for (service, endpoints) in update.endpoints {
+            let addresses = endpoints.addresses.iter().flat_map(|text| text.parse()).collect();
+            set(&mut self.applied.endpoints, &service, endpoints);
+            changes.push(Change::Endpoints { service, addresses });
+        }
+        for (host, new) in update.certificates {
+            let old = set(&mut self.applied.certificates, &host, new.clone());
+            if old.challenges != new.challenges {
+                self.challenges.retain(|token, _| !old.challenges.contains_key(token));
+                self.challenges.extend(new.challenges);
+                changes.push(Change::Challenges(self.challenges.clone()));
+            }
+            let pem = new.pem.map(|pem| CertificatePem { chain: pem.chain, key: pem.key });
+            changes.push(Change::Certificate { host, pem });
+        }
+        self.update_routes(update.routes, &mut changes);
+        changes
+    }
+
+    fn update_routes(
+        &mut self,
+        services: BTreeMap<String, ProxyRoutes>,
+        changes: &mut Vec<Change>,
+    ) {
+        let (mut hosts, mut removals) = (BTreeSet::new(), Vec::new());
+        for (service, new) in services {
+            for HttpRoute { host, .. } in
+                set(&mut self.applied.routes, &service, new.clone()).routes
+            {
+                self.hosts.entry(host.clone()).or_default().retain(|one| one.service != service);
+                hosts.insert(host);
+            }
+            for spec in &new.routes {
+                self.hosts.entry(spec.host.clone()).or_default().push(route(&service, spec, &new));
+                hosts.insert(spec.host.clone());
+            }
+            removals.extend(new.routes.is_empty().then_some(Change::RemoveService(service)));
+        }
+        for host in hosts {
+            let routes = self.hosts.get(&host).cloned().unwrap_or_default();
+            if routes.is_empty() {
+                self.hosts.remove(&host);
+            }
+            changes.push(Change::Routes { host, routes });
+        }
+        changes.extend(removals);
+    }
+}
+
+/// Stores a value, or removes the entry if the value is empty. Returns the previous value.
+fn set<T: Default + PartialEq>(map: &mut BTreeMap<String, T>, key: &str, value: T) -> T {
+    let old =
+        if value == T::default() { map.remove(key) } else { map.insert(key.to_owned(), value) };
+    old.unwrap_or_default()
+}
+
+fn settings(settings: &IngressSettings) -> Change {
+    let [_, https_port] = settings.ports();
+    Change::Settings(Settings {
+        https_port,
+        trusted_proxies: settings
+            .trusted_proxies
+            .iter()
+            .filter_map(|one| parse_range(one))
+            .collect(),
+        access_log: settings.access_log,
+    })
+}
+
+/// Converts a route that the managers have validated.
+fn route(service: &str, spec: &HttpRoute, all: &ProxyRoutes) -> Route {
+    let status = u16::try_from(spec.redirect_status).unwrap_or_default();
+    Route {
+        path: spec.path.clone(),
+        service: service.to_owned(),
+        port: spec.target_port().unwrap_or_default(),
+        tls: spec.tls() != RouteTls::None,
+        http2: spec.http2,
+        strip_prefix: spec.strip_prefix,
+        redirect: (!spec.redirect.is_empty())
+            .then(|| Redirect { url: spec.redirect.clone(), status }),
+        response_headers: spec.headers.clone().into_iter().collect(),
+        // A missing file admits no user.
+        basic_auth: spec
+            .basic_auth
+            .as_ref()
+            .map(|secret| all.password_files.get(&secret.payload_id).cloned().unwrap_or_default()),
+        allow: spec.allow.iter().filter_map(|range| parse_range(range)).collect(),
+        max_body: spec.max_body,
+        response_timeout: spec.response_timeout.as_ref().map(std_duration),
+        idle_timeout: spec.idle_timeout.as_ref().map(std_duration),
+        hold_timeout: spec.hold_timeout.as_ref().map(std_duration),
+        sticky_cookie: Some(spec.sticky_cookie.clone()).filter(|name| !name.is_empty()),
+        access_log: spec.access_log,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn full(services: &[(&str, &str)]) -> ProxyUpdate {
+        let routes = services.iter().map(|&(service, host)| {
+            let route = HttpRoute { host: host.to_owned(), ..HttpRoute::default() };
+            (service.to_owned(), ProxyRoutes { routes: vec![route], ..ProxyRoutes::default() })
+        });
+        ProxyUpdate { full: true, routes: routes.collect(), ..ProxyUpdate::default() }
+    }
+
+    #[test]
+    fn full_update_touches_only_the_hosts_that_differ() {
+        let mut config = Config::default();
+        config.update(full(&[("blue", "shop.lan"), ("blog", "blog.lan")]));
+        let changes = config.update(full(&[("green", "shop.lan"), ("blog", "blog.lan")]));
+        let [Change::Routes { routes, .. }, Change::RemoveService(removed)] = &changes[..] else {
+            panic!("{changes:?}");
+        };
+        assert_eq!((routes.len(), &*routes[0].service, &**removed), (1, "green", "blue"));
+        config.update(full(&[]));
+        assert!(config.hosts.is_empty() && config.applied == ProxyUpdate::default());
+    }
+}

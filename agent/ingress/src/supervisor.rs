@@ -1,0 +1,214 @@
+//! The agent's side: runs the proxy while routes exist, and sends it what has changed.
+
+mod access_log;
+mod listeners;
+
+use std::io;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use prost::Message;
+use shoal_proto::v1::ProxyUpdate;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use self::listeners::Listeners;
+use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE, difference};
+use crate::proxy::RouteStats;
+
+/// How long a caller waits for the proxy. A hung proxy is replaced independently.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which failures are retried and the size of the access log is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Options for [`Ingress::open`].
+pub struct IngressOptions {
+    /// Executable of the proxy process.
+    pub program: PathBuf,
+    /// Private runtime directory. Must not survive a reboot.
+    pub run_dir: PathBuf,
+    /// Path of the access log.
+    pub access_log: PathBuf,
+    /// Describes the process that listens on a TCP port.
+    pub port_owner: fn(u16) -> Option<String>,
+    /// Receives the reason why routes cannot be served, and an empty text once they can.
+    pub report: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+/// The agent's handle to the proxy, which keeps running when the handle is dropped.
+pub struct Ingress(mpsc::UnboundedSender<Command>);
+
+enum Command {
+    Apply(ProxyUpdate, oneshot::Sender<()>),
+    Stats(oneshot::Sender<Vec<RouteStats>>),
+}
+
+impl Ingress {
+    /// Adopts the previous agent's proxy, if any. It is left alone until [`Self::apply`] is called.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the runtime directory cannot be used.
+    pub async fn open(options: IngressOptions) -> io::Result<Self> {
+        let (program, dir) = (options.program.clone(), options.run_dir.clone());
+        let (process, sockets) = shoal_sandbox::Supervisor::adopt(PROFILE, program, dir).await?;
+        let supervisor = Supervisor {
+            options,
+            process,
+            listeners: Listeners::adopt(sockets),
+            config: None,
+            sent: SentState::default(),
+            error: String::new(),
+            next_check: None,
+        };
+        let (sender, commands) = mpsc::unbounded_channel();
+        tokio::spawn(supervisor.run(commands));
+        Ok(Self(sender))
+    }
+
+    /// Replaces the whole configuration and waits until the proxy has applied it. Without routes,
+    /// the proxy is stopped and its ports are closed.
+    pub async fn apply(&self, config: ProxyUpdate) {
+        self.call(|done| Command::Apply(ProxyUpdate { full: true, ..config }, done)).await;
+    }
+
+    /// Returns the counters of every route, or none if the proxy does not respond.
+    pub async fn stats(&self) -> Vec<RouteStats> {
+        self.call(Command::Stats).await.unwrap_or_default()
+    }
+
+    async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
+        let (sender, response) = oneshot::channel();
+        self.0.send(command(sender)).ok()?;
+        timeout(ACK_TIMEOUT, response).await.ok()?.ok()
+    }
+}
+
+struct Supervisor {
+    options: IngressOptions,
+    process: shoal_sandbox::Supervisor,
+    listeners: Listeners,
+    /// The desired configuration, once the managers have sent it.
+    config: Option<ProxyUpdate>,
+    sent: SentState,
+    error: String,
+    next_check: Option<Instant>,
+}
+
+/// What the current process has received from this agent.
+#[derive(Default)]
+struct SentState {
+    has_config: bool,
+    ports: Option<[Option<u16>; 2]>,
+    has_access_log: bool,
+}
+
+impl Supervisor {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
+        loop {
+            tokio::select! {
+                command = commands.recv() => match command {
+                    None => return,
+                    Some(Command::Apply(config, done)) => {
+                        if self.config.as_ref() != Some(&config) {
+                            let change = self.config.as_ref().map(|old| difference(old, &config));
+                            self.config = Some(config);
+                            self.reconcile(change).await;
+                        }
+                        let _ = done.send(());
+                    }
+                    Some(Command::Stats(response)) => match self.stats().await {
+                        Ok(stats) => drop(response.send(stats)),
+                        Err(_) => self.restart().await,
+                    },
+                },
+                () = self.process.exited() => self.restart().await,
+                () = sleep_until(self.next_check.unwrap_or_else(Instant::now)), if self.next_check.is_some() => {
+                    self.reconcile(None).await;
+                }
+            }
+        }
+    }
+
+    async fn stats(&mut self) -> io::Result<Vec<RouteStats>> {
+        let Some(connection) = self.process.current() else { return Ok(Vec::new()) };
+        Ok(serde_json::from_slice(&connection.request(GET_STATS, &[]).await?)?)
+    }
+
+    async fn restart(&mut self) {
+        tracing::warn!("the ingress proxy has failed; restarting it");
+        self.sent = SentState::default();
+        self.process.discard().await;
+        self.reconcile(None).await;
+    }
+
+    /// Brings the proxy up to date. `change` is the difference from the previous configuration.
+    async fn reconcile(&mut self, change: Option<ProxyUpdate>) {
+        let Some(config) = self.config.take() else { return };
+        let mut errors = Vec::new();
+        if config.routes.is_empty() {
+            self.process.kill_all().await;
+            (self.listeners, self.sent) = Default::default();
+        } else if let Err(error) = self.send(&config, change, &mut errors).await {
+            errors.push(format!("cannot start or configure the proxy: {error}"));
+            self.sent = SentState::default();
+            self.process.discard().await;
+        }
+        let needs_check = !errors.is_empty() || access_log::is_enabled(&config);
+        self.next_check = needs_check.then(|| Instant::now() + CHECK_INTERVAL);
+        self.config = Some(config);
+        let error = errors.join("; ");
+        if error != self.error {
+            if !error.is_empty() {
+                tracing::error!(error, "the HTTP ingress is impaired on this node");
+            }
+            (self.options.report)(&error);
+            self.error = error;
+        }
+    }
+
+    /// Sends what the process lacks. Problems that leave it usable are added to `errors`.
+    async fn send(
+        &mut self,
+        config: &ProxyUpdate,
+        change: Option<ProxyUpdate>,
+        errors: &mut Vec<String>,
+    ) -> io::Result<()> {
+        let connection = self.process.start()?;
+        if access_log::is_enabled(config) {
+            let path = &self.options.access_log;
+            match access_log::reopen(path, self.sent.has_access_log) {
+                Ok(None) => {}
+                Ok(Some(file)) => {
+                    connection.send_socket(file.as_fd()).await?;
+                    connection.request(SET_ACCESS_LOG, &[]).await?;
+                    self.sent.has_access_log = true;
+                }
+                Err(error) => errors.push(format!("cannot open {}: {error}", path.display())),
+            }
+        }
+        if let Some(update) = if self.sent.has_config { change.as_ref() } else { Some(config) } {
+            let rejected = connection.request(UPDATE, &update.encode_to_vec()).await?;
+            self.sent.has_config = true;
+            if !rejected.is_empty() {
+                let error = String::from_utf8_lossy(&rejected);
+                tracing::error!(?error, "the ingress proxy rejected a part of its configuration");
+            }
+        }
+        // Listeners come last, so that a new process accepts no request before it has its routes.
+        let ports = config.settings.clone().unwrap_or_default().ports();
+        errors.extend(self.listeners.bind(ports, self.options.port_owner));
+        let bound = ports.map(|port| self.listeners.get(port).map(|_| port));
+        if self.sent.ports.replace(bound) != Some(bound) {
+            for (frame, port) in [SET_HTTP, SET_HTTPS].into_iter().zip(ports) {
+                if let Some(socket) = self.listeners.get(port) {
+                    connection.send_socket(socket.as_fd()).await?;
+                }
+                connection.request(frame, &[]).await?;
+            }
+        }
+        self.process.drain_outdated().await;
+        Ok(())
+    }
+}

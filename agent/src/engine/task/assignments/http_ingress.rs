@@ -1,0 +1,77 @@
+//! Derives the configuration of the HTTP ingress from a node's assignments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use shoal_proto::v1::{
+    Endpoint, HttpRoute, NetworkAttachment, ProxyEndpoints, ProxyRoutes, ProxyUpdate,
+    ServiceFrontend,
+};
+
+use super::Assigned;
+use super::desired_network::{address, is_ready};
+
+impl Assigned {
+    /// Returns whether any service has a route.
+    pub(crate) fn has_routes(&self) -> bool {
+        self.frontends.values().any(|service| !service.routes.is_empty())
+    }
+
+    /// Returns the proxy's configuration, or `None` if there are no routes or no manager has sent
+    /// the certificates since the agent started.
+    pub(crate) fn ingress_config(&self) -> Option<ProxyUpdate> {
+        let settings = self.ingress.clone().filter(|_| self.has_routes())?;
+        let routed = self.frontends.values().filter(|service| !service.routes.is_empty());
+        let routes = routed.map(|ServiceFrontend { name, routes, password_files, .. }| {
+            let (routes, password_files) = (routes.clone(), password_files.clone());
+            (name.clone(), ProxyRoutes { routes, password_files })
+        });
+        let mut endpoints: BTreeMap<String, ProxyEndpoints> = BTreeMap::new();
+        for (service, _, address) in self.routed_endpoints().filter(|(_, one, _)| is_ready(one)) {
+            endpoints.entry(service.name.clone()).or_default().addresses.push(address.to_string());
+        }
+        let certificates =
+            self.certificates.values().map(|one| (one.host.clone(), (**one).clone()));
+        Some(ProxyUpdate {
+            full: true,
+            settings: Some(settings),
+            routes: routes.collect(),
+            endpoints,
+            certificates: certificates.collect(),
+        })
+    }
+
+    /// Returns the destinations that the firewall allows the proxy. They include tasks that are not
+    /// ready, so that the rules never lag behind the proxy.
+    pub(super) fn http_backends(&self) -> Option<BTreeSet<SocketAddrV4>> {
+        let backends = self.routed_endpoints().flat_map(|(service, _, address)| {
+            let ports = service.routes.iter().filter_map(HttpRoute::target_port);
+            ports.map(move |port| SocketAddrV4::new(address, port))
+        });
+        self.has_routes().then(|| backends.collect())
+    }
+
+    /// Returns the local tasks that have routes, by ID.
+    pub(crate) fn routed_tasks(&self) -> impl Iterator<Item = (&str, &[HttpRoute])> {
+        self.tasks.values().filter_map(|task| {
+            Some((task.id.as_str(), self.routed_service(&task.service_id)?.routes.as_slice()))
+        })
+    }
+
+    fn routed_service(&self, id: &str) -> Option<&ServiceFrontend> {
+        self.frontends.get(id).filter(|service| !service.routes.is_empty())
+    }
+
+    /// Returns each task of a routed service, with its first address that nodes can reach.
+    fn routed_endpoints(&self) -> impl Iterator<Item = (&ServiceFrontend, &Endpoint, Ipv4Addr)> {
+        self.endpoints.values().filter_map(|endpoint| {
+            let service = self.routed_service(&endpoint.service_id)?;
+            let is_reachable = |attachment: &&NetworkAttachment| {
+                let network = self.networks.get(&attachment.network_id);
+                network.and_then(|one| one.spec.as_ref()).is_some_and(|spec| spec.lan.is_none())
+            };
+            let attachment = endpoint.networks.iter().find(is_reachable)?;
+            Some((service, endpoint, address(&attachment.address)?))
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Implements `ctl ingress`.
+
+mod list;
+mod settings;
+
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use clap::Subcommand;
+use shoal_proto::v1::{GetIngressRequest, RenewHostRequest, ShareHostRequest};
+
+use crate::client::Client;
+use crate::ui::output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List routes with their certificates, and explain failures
+    #[command(visible_alias = "list")]
+    Ls(list::List),
+    /// Show the ingress settings and shared hosts as JSON
+    Inspect,
+    /// Change the ports, the ACME account and other ingress settings
+    #[command(arg_required_else_help = true)]
+    Update(settings::Update),
+    /// Let other stacks add routes to a host
+    Share {
+        /// Host name or wildcard
+        host: String,
+        /// Stacks to admit besides those that route the host now; replaces an earlier list
+        #[arg(required = true, value_name = "STACK")]
+        stacks: Vec<String>,
+    },
+    /// Stop sharing a host; existing routes remain
+    Unshare {
+        /// Host name or wildcard
+        host: String,
+    },
+    /// Request a new certificate now, for example after correcting a DNS record
+    Renew {
+        /// Host name or wildcard
+        host: String,
+    },
+    /// Print the root certificate for routes with "tls: internal"
+    Ca,
+}
+
+pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Ls(args) => list::run(client, args).await?,
+        Command::Inspect => {
+            let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
+            output::document(&output::api(&ingress))?;
+        }
+        Command::Update(args) => settings::update(client, args).await?,
+        Command::Share { host, stacks } => share(client, &host, stacks).await?,
+        Command::Unshare { host } => share(client, &host, Vec::new()).await?,
+        Command::Renew { host } => {
+            client.ingress.renew_host(RenewHostRequest { host: host.to_ascii_lowercase() }).await?;
+            output::line(format!("Requested a certificate for {host}; see \"ctl ingress ls\""))?;
+        }
+        Command::Ca => {
+            let ingress = client.ingress.get_ingress(GetIngressRequest {}).await?.into_inner();
+            ensure!(
+                !ingress.internal_ca_pem.is_empty(),
+                "the internal CA does not exist yet; deploy a route with \"tls: internal\" first"
+            );
+            ingress.internal_ca_pem.lines().try_for_each(output::line)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn share(client: &mut Client, host: &str, stacks: Vec<String>) -> anyhow::Result<()> {
+    let request = ShareHostRequest { host: host.to_ascii_lowercase(), stacks };
+    let stacks = client.ingress.share_host(request).await?.into_inner().stacks;
+    match stacks.is_empty() {
+        true => output::line(format!("{host} has no routes")),
+        false => output::line(format!("{host} belongs to {}", stacks.join(", "))),
+    }
+}

@@ -1,0 +1,83 @@
+//! Implements `ctl ingress ls`.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use shoal_docker::object;
+use shoal_proto::v1::{CertificateStatus, ListRoutesRequest, RouteStatus, RouteTls};
+
+use crate::client::Client;
+use crate::command::ListArgs;
+use crate::ui::listing::{Row, Table};
+use crate::ui::{output, time};
+
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// List only the routes of this stack
+    stack: Option<String>,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("URL", "URL"),
+        ("Stack", "STACK"),
+        ("Service", "SERVICE"),
+        ("Target", "TARGET"),
+        ("Tasks", "TASKS"),
+        ("TLS", "TLS"),
+        ("Issuer", "ISSUER"),
+        ("Expires", "EXPIRES"),
+        ("Status", "STATUS"),
+        ("Error", "ERROR"),
+    ],
+    shown: &["URL", "Target", "Tasks", "TLS", "Expires", "Status"],
+};
+
+pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
+    let request = ListRoutesRequest { stack: args.stack.unwrap_or_default() };
+    let listed = client.ingress.list_routes(request).await?.into_inner();
+    args.list.print(TABLE, &listed.routes.iter().map(row).collect::<Vec<_>>(), &listed.routes)?;
+    let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
+    let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
+    let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));
+    output::warnings(&failures.into_iter().chain(nodes).collect::<Vec<_>>());
+    Ok(())
+}
+
+fn failure(certificate: &CertificateStatus) -> Option<String> {
+    let CertificateStatus { host, error, next_attempt, failures, .. } = certificate;
+    let retry = next_attempt.filter(|at| *failures > 0 && time::is_pending(Some(at)));
+    let retry = retry.map(|at| format!(" (next attempt {})", time::relative(&at)));
+    (!error.is_empty()).then(|| format!("{host}: {error}{}", retry.unwrap_or_default()))
+}
+
+fn row(status: &RouteStatus) -> Row {
+    let route = status.route.clone().unwrap_or_default();
+    let certificate = status.certificate.clone().unwrap_or_default();
+    let state = match &certificate.not_after {
+        None if certificate.failures > 0 => "certificate failed",
+        None if route.tls() != RouteTls::None => "certificate pending",
+        Some(at) if !time::is_pending(Some(at)) => "certificate expired",
+        _ if status.ready_tasks == 0 && route.target_port().is_some() => "no healthy task",
+        _ if certificate.failures > 0 => "renewal failed",
+        _ if !certificate.error.is_empty() => "expires soon",
+        _ => "ready",
+    };
+    let target = route.target_port().map(|port| format!("{}:{port}", status.service));
+    let tls = status.certificate.as_ref().map_or(route.tls(), CertificateStatus::tls);
+    let fields = object! {
+        "URL": &status.url,
+        "Stack": &status.stack,
+        "Service": &status.service,
+        "Target": target.unwrap_or(route.redirect),
+        "Tasks": status.ready_tasks.to_string(),
+        "TLS": tls.name(),
+        "Issuer": &certificate.issuer,
+        "Expires": certificate.not_after.as_ref().map(time::relative).unwrap_or_default(),
+        "Status": state,
+        "Error": &certificate.error,
+    };
+    Row::new(&status.url, fields)
+}
