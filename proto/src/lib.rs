@@ -28,8 +28,8 @@ pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 
 pub use api::error_info::StatusExt;
 pub use api::id::{
-    CertificateId, ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId,
-    TokenId, VolumeId,
+    AlertId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId,
+    ServiceId, StackId, TaskId, TokenId, VolumeId,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use units::bytesize::ByteSize;

@@ -154,8 +154,8 @@ impl Scan<'_> {
             let step = "Check the collector and the log options. Shipping resumes automatically.";
             self.report(LogShippingFailed, subject(), &text, step);
         }
-        if !status.ingress_error.is_empty() {
-            let text = format!("cannot serve HTTP routes: {}", status.ingress_error);
+        if !warnings.ingress.is_empty() {
+            let text = format!("cannot serve HTTP routes: {}", warnings.ingress);
             self.report(IngressFailed, subject(), &text, "Run `ctl ingress ls`.");
         }
     }

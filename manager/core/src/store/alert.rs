@@ -26,7 +26,7 @@ pub struct Alert {
     pub subject: AlertSubject,
     /// One sentence that names the subject and the problem.
     pub summary: String,
-    /// What the operator should do.
+    /// The remedy, with commands in backticks.
     pub next_step: String,
 }
 

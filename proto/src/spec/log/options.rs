@@ -12,7 +12,7 @@ const FACILITIES: [&str; 24] = [
     "local5", "local6", "local7",
 ];
 
-/// What a log option gives access to.
+/// The access that a log option grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OptionAccess {
     /// The option affects only the container's own log.
