@@ -70,9 +70,9 @@ fn symlinks_stay_within_their_untrusted_directory() {
 fn rules_apply_through_proc_fd_paths() {
     let host = Host::new();
     host.link("app/data/out", "/file");
-    let open = open_path(CWD, host.top.join("app/data").as_os_str()).unwrap();
-    assert_eq!(host.read(proc_fd_path(&open).join("../file")).as_deref(), Some("app"));
-    assert_eq!(host.read(proc_fd_path(&open).join("out")), None);
+    let open = Handle::start("/").unwrap().child(host.top.join("app/data").as_os_str()).unwrap();
+    assert_eq!(host.read(open.path().join("../file")).as_deref(), Some("app"));
+    assert_eq!(host.read(open.path().join("out")), None);
 }
 
 #[test]
