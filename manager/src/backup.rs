@@ -12,7 +12,7 @@ use crate::keys::UnlockKey;
 const MAGIC: &[u8] = b"SHOAL-BACKUP-";
 /// Format version, which follows [`MAGIC`] on the first line. Increment it when the store's
 /// encoding changes.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const PLAINTEXT: u8 = 0;
 const SEALED: u8 = 1;
 const DIGEST_LEN: usize = 32;

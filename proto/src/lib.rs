@@ -20,7 +20,7 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin
 
 /// Version of the node-to-node protocol. Incremented for every change that is incompatible with
 /// older agents and managers.
-pub const PROTOCOL_VERSION: u32 = 3;
+pub const PROTOCOL_VERSION: u32 = 4;
 
 /// Maximum size of response headers that clients accept, in bytes. gRPC sends errors in headers,
 /// and up to 100 diagnostics can exceed the usual 16 KiB limit.

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 
 /// Current format version. Increment on every change to the on-disk or Raft log format.
-const FORMAT: &str = "7";
+const FORMAT: &str = "8";
 const FILE: &str = "format";
 /// Entries that may exist in an otherwise unused data directory.
 const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];

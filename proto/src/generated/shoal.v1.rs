@@ -1114,10 +1114,10 @@ pub struct NodeDescription {
         ::prost::alloc::string::String,
     >,
     /// Port at which other hosts can scrape the agent's Prometheus metrics, or 0 if they cannot.
-    #[prost(uint32, tag = "140")]
+    #[prost(uint32, tag = "13")]
     pub metrics_port: u32,
     /// Log driver of containers that do not name one.
-    #[prost(string, tag = "150")]
+    #[prost(string, tag = "14")]
     pub log_driver: ::prost::alloc::string::String,
 }
 impl ::prost::Name for NodeDescription {
@@ -1180,7 +1180,7 @@ pub struct NodeStatus {
     #[prost(message, repeated, tag = "7")]
     pub port_conflicts: ::prost::alloc::vec::Vec<PortConflict>,
     /// Problems that do not keep tasks off the node. Unset if there are none.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "8")]
     pub warnings: ::core::option::Option<NodeWarnings>,
 }
 impl ::prost::Name for NodeStatus {
@@ -1203,7 +1203,7 @@ pub struct NodeWarnings {
     #[prost(string, tag = "2")]
     pub log_shipping: ::prost::alloc::string::String,
     /// Why the node cannot serve the routes of the HTTP(S) ingress. Empty if it can.
-    #[prost(string, tag = "170")]
+    #[prost(string, tag = "3")]
     pub ingress: ::prost::alloc::string::String,
 }
 impl ::prost::Name for NodeWarnings {
@@ -2229,7 +2229,7 @@ pub struct UpdateStatus {
     #[prost(uint64, tag = "5")]
     pub started_version: u64,
     /// Whether this is an automatic rollback after a failed update or deploy.
-    #[prost(bool, tag = "150")]
+    #[prost(bool, tag = "6")]
     pub after_failure: bool,
 }
 impl ::prost::Name for UpdateStatus {
@@ -2515,7 +2515,7 @@ pub struct ServiceSpec {
     #[prost(bool, tag = "11")]
     pub sticky: bool,
     /// Routes of the HTTP(S) ingress. Changing them does not replace tasks.
-    #[prost(message, repeated, tag = "170")]
+    #[prost(message, repeated, tag = "12")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
 }
 impl ::prost::Name for ServiceSpec {
@@ -2674,7 +2674,7 @@ pub struct Service {
     pub registry_auth_id: ::prost::alloc::string::String,
     /// Whether a deployer has chosen the digest for an image tag that the deployer may not assign.
     /// Nodes then do not adopt the tags of the service's images.
-    #[prost(bool, tag = "110")]
+    #[prost(bool, tag = "15")]
     pub untrusted_tag: bool,
 }
 impl ::prost::Name for Service {
@@ -2880,7 +2880,7 @@ pub struct Task {
     #[prost(message, repeated, tag = "31")]
     pub volume_claims: ::prost::alloc::vec::Vec<VolumeClaim>,
     /// See Service.untrusted_tag.
-    #[prost(bool, tag = "110")]
+    #[prost(bool, tag = "33")]
     pub untrusted_tag: bool,
 }
 impl ::prost::Name for Task {
@@ -3051,10 +3051,10 @@ pub struct VolumeCopy {
     #[prost(bool, tag = "4")]
     pub portable: bool,
     /// The stack that the volume's labels name, if any.
-    #[prost(string, tag = "110")]
+    #[prost(string, tag = "5")]
     pub stack: ::prost::alloc::string::String,
     /// Whether the volume mounts a host path, a device or a network filesystem.
-    #[prost(bool, tag = "111")]
+    #[prost(bool, tag = "6")]
     pub external_storage: bool,
 }
 impl ::prost::Name for VolumeCopy {
@@ -3322,7 +3322,7 @@ pub struct StackPayload {
     #[prost(bytes = "vec", tag = "4")]
     pub data: ::prost::alloc::vec::Vec<u8>,
     /// Keep the data that the stack's payload of this name has, and ignore `data`. Set in responses.
-    #[prost(bool, tag = "130")]
+    #[prost(bool, tag = "5")]
     pub keep_data: bool,
 }
 impl ::prost::Name for StackPayload {
@@ -3528,10 +3528,10 @@ pub struct ServiceFrontend {
     #[prost(bool, tag = "10")]
     pub publishes_unready: bool,
     /// Routes of the HTTP(S) ingress.
-    #[prost(message, repeated, tag = "170")]
+    #[prost(message, repeated, tag = "11")]
     pub routes: ::prost::alloc::vec::Vec<HttpRoute>,
     /// Contents of the routes' basic auth secrets, by payload ID. Nodes keep them in memory only.
-    #[prost(btree_map = "string, string", tag = "171")]
+    #[prost(btree_map = "string, string", tag = "12")]
     pub password_files: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
@@ -7081,7 +7081,7 @@ pub struct ListImagesRequest {
     #[prost(string, repeated, tag = "1")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListImagesRequest {
@@ -7099,7 +7099,7 @@ pub struct ListImagesResponse {
     #[prost(message, repeated, tag = "1")]
     pub images: ::prost::alloc::vec::Vec<ImageSummary>,
     /// The nodes that did not respond, if the request covers several nodes.
-    #[prost(message, repeated, tag = "140")]
+    #[prost(message, repeated, tag = "2")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListImagesResponse {
@@ -7130,10 +7130,10 @@ pub struct ImageSummary {
     #[prost(message, optional, tag = "6")]
     pub platform: ::core::option::Option<Platform>,
     /// ID of the node. Set only by ListImages.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "7")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node. Set only by ListImages.
-    #[prost(string, tag = "141")]
+    #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ImageSummary {
@@ -8840,7 +8840,7 @@ pub mod images_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
-    #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 120")]
+    #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 4")]
     pub request: ::core::option::Option<build_request::Request>,
 }
 /// Nested message and enum types in `BuildRequest`.
@@ -8856,7 +8856,7 @@ pub mod build_request {
         #[prost(message, tag = "3")]
         List(super::ContextList),
         /// Response from one of the client's SSH agents. Allowed after the last context.
-        #[prost(message, tag = "120")]
+        #[prost(message, tag = "4")]
         Ssh(super::SshAgentData),
     }
 }
@@ -9129,10 +9129,10 @@ pub struct BuildSpec {
     pub check: bool,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
     /// sets this field and `denied_images` for a deployer.
-    #[prost(string, tag = "110")]
+    #[prost(string, tag = "27")]
     pub cache_scope: ::prost::alloc::string::String,
     /// Repositories whose images the build must not read, such as "shop-web".
-    #[prost(string, repeated, tag = "111")]
+    #[prost(string, repeated, tag = "28")]
     pub denied_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for BuildSpec {
@@ -9215,7 +9215,7 @@ impl ::prost::Name for BuildOutput {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildProgress {
-    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6, 120")]
+    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub progress: ::core::option::Option<build_progress::Progress>,
 }
 /// Nested message and enum types in `BuildProgress`.
@@ -9236,7 +9236,7 @@ pub mod build_progress {
         #[prost(message, tag = "6")]
         CachedFiles(super::CachedFiles),
         /// Request from a build step to one of the client's SSH agents.
-        #[prost(message, tag = "120")]
+        #[prost(message, tag = "7")]
         Ssh(super::SshAgentData),
     }
 }
@@ -11209,10 +11209,10 @@ pub struct DeployStackRequest {
     #[prost(enumeration = "VolumeReplicas", tag = "5")]
     pub volume_replicas: i32,
     /// Fail with ABORTED unless this is the stack's latest revision. 0 requires a new stack.
-    #[prost(uint64, optional, tag = "130")]
+    #[prost(uint64, optional, tag = "6")]
     pub expected_revision: ::core::option::Option<u64>,
     /// The source to store with the revision.
-    #[prost(message, optional, tag = "131")]
+    #[prost(message, optional, tag = "7")]
     pub source: ::core::option::Option<StackSource>,
 }
 impl ::prost::Name for DeployStackRequest {
@@ -11247,13 +11247,13 @@ pub struct DeployStackResponse {
     #[prost(message, repeated, tag = "8")]
     pub renamed: ::prost::alloc::vec::Vec<RenamedService>,
     /// Public URLs of the stack's HTTP(S) routes.
-    #[prost(string, repeated, tag = "170")]
+    #[prost(string, repeated, tag = "9")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The revision that undoes this deployment, or 0 if the stack is new or unchanged.
-    #[prost(uint64, tag = "130")]
+    #[prost(uint64, tag = "10")]
     pub previous_revision: u64,
     /// The services to pass to WatchRollout.
-    #[prost(message, repeated, tag = "131")]
+    #[prost(message, repeated, tag = "11")]
     pub awaited: ::prost::alloc::vec::Vec<AwaitedService>,
 }
 impl ::prost::Name for DeployStackResponse {
@@ -17749,10 +17749,10 @@ pub struct Volume {
     #[prost(message, optional, tag = "13")]
     pub backup: ::core::option::Option<BackupStatus>,
     /// ID of the node. Set only by ListVolumes.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "14")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node. Set only by ListVolumes.
-    #[prost(string, tag = "141")]
+    #[prost(string, tag = "15")]
     pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Volume {
@@ -17796,7 +17796,7 @@ pub struct ListVolumesRequest {
     #[prost(bool, tag = "1")]
     pub sizes: bool,
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListVolumesRequest {
@@ -17814,7 +17814,7 @@ pub struct ListVolumesResponse {
     #[prost(message, repeated, tag = "1")]
     pub volumes: ::prost::alloc::vec::Vec<Volume>,
     /// The nodes that did not respond, if the request covers several nodes.
-    #[prost(message, repeated, tag = "140")]
+    #[prost(message, repeated, tag = "2")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListVolumesResponse {
@@ -19334,7 +19334,7 @@ pub struct ListContainersRequest {
     #[prost(bool, tag = "2")]
     pub sizes: bool,
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListContainersRequest {
@@ -19352,7 +19352,7 @@ pub struct ListContainersResponse {
     #[prost(message, repeated, tag = "1")]
     pub containers: ::prost::alloc::vec::Vec<ContainerSummary>,
     /// The nodes that did not respond, if the request covers several nodes.
-    #[prost(message, repeated, tag = "140")]
+    #[prost(message, repeated, tag = "2")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ListContainersResponse {
@@ -19405,10 +19405,10 @@ pub struct ContainerSummary {
     #[prost(uint64, optional, tag = "14")]
     pub size_root_fs: ::core::option::Option<u64>,
     /// ID of the node. Set only by ListContainers.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "15")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node. Set only by ListContainers.
-    #[prost(string, tag = "141")]
+    #[prost(string, tag = "16")]
     pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerSummary {
@@ -19928,7 +19928,7 @@ pub struct ContainerStatsRequest {
     pub stream: bool,
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call, or to the
     /// nodes that run `containers`.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerStatsRequest {
@@ -19946,7 +19946,7 @@ pub struct ContainerStatsResponse {
     #[prost(message, repeated, tag = "1")]
     pub containers: ::prost::alloc::vec::Vec<ContainerStatsEntry>,
     /// The nodes that did not respond, if the request covers several nodes.
-    #[prost(message, repeated, tag = "140")]
+    #[prost(message, repeated, tag = "2")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
 }
 impl ::prost::Name for ContainerStatsResponse {
@@ -19983,10 +19983,10 @@ pub struct ContainerStatsEntry {
     #[prost(uint64, tag = "10")]
     pub pids: u64,
     /// ID of the node. Set only by ContainerStats.
-    #[prost(string, tag = "140")]
+    #[prost(string, tag = "11")]
     pub node_id: ::prost::alloc::string::String,
     /// Name of the node. Set only by ContainerStats.
-    #[prost(string, tag = "141")]
+    #[prost(string, tag = "12")]
     pub node_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerStatsEntry {
@@ -23161,7 +23161,7 @@ pub enum ErrorReason {
     DataAtRisk = 10,
     /// The caller lacks a permission. The error's kind is "role", "stack" or "grant", and its name is
     /// the role, stack or grant that the call needs.
-    PermissionRequired = 110,
+    PermissionRequired = 11,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -27355,7 +27355,7 @@ pub struct Inventory {
     #[prost(message, repeated, tag = "3")]
     pub port_conflicts: ::prost::alloc::vec::Vec<PortConflict>,
     /// Other problems of the node; see NodeStatus.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "4")]
     pub warnings: ::core::option::Option<NodeWarnings>,
 }
 impl ::prost::Name for Inventory {
@@ -27635,7 +27635,7 @@ impl ::prost::Name for Peer {
 pub struct AssignmentChange {
     #[prost(
         oneof = "assignment_change::Change",
-        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 170, 171, 172, 11, 12, 13, 14, 17"
+        tags = "1, 2, 3, 15, 16, 4, 5, 6, 7, 8, 9, 10, 18, 19, 20, 11, 12, 13, 14, 17"
     )]
     pub change: ::core::option::Option<assignment_change::Change>,
 }
@@ -27670,11 +27670,11 @@ pub mod assignment_change {
         #[prost(string, tag = "10")]
         RemovePeer(::prost::alloc::string::String),
         /// Settings of the HTTP(S) ingress. Only sent once they differ from the defaults.
-        #[prost(message, tag = "170")]
+        #[prost(message, tag = "18")]
         IngressSettings(super::IngressSettings),
-        #[prost(message, tag = "171")]
+        #[prost(message, tag = "19")]
         Certificate(super::ProxyCertificate),
-        #[prost(string, tag = "172")]
+        #[prost(string, tag = "20")]
         RemoveCertificate(::prost::alloc::string::String),
         /// A standalone container, on any node, that is attached to a network present on this node.
         #[prost(message, tag = "11")]
@@ -30068,7 +30068,7 @@ pub mod audit_server {
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 110, 7, 8, 170, 9, 130, 10, 150, 151"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 14, 15"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -30088,23 +30088,23 @@ pub mod object {
         Stack(super::Stack),
         #[prost(message, tag = "6")]
         Cluster(super::Cluster),
-        #[prost(message, tag = "110")]
+        #[prost(message, tag = "11")]
         Token(super::StoredToken),
         #[prost(message, tag = "7")]
         Payload(super::Payload),
         #[prost(message, tag = "8")]
         Container(super::Container),
-        #[prost(message, tag = "170")]
+        #[prost(message, tag = "12")]
         Certificate(super::HostCertificate),
         #[prost(message, tag = "9")]
         Revision(super::Revision),
-        #[prost(message, tag = "130")]
+        #[prost(message, tag = "13")]
         StackRevision(super::StackRevision),
         #[prost(message, tag = "10")]
         Volume(super::ClusterVolume),
-        #[prost(message, tag = "150")]
+        #[prost(message, tag = "14")]
         Alert(super::Alert),
-        #[prost(message, tag = "151")]
+        #[prost(message, tag = "15")]
         Notifier(super::NotifierRecord),
     }
 }
@@ -30229,7 +30229,7 @@ pub struct ClusterState {
     pub next_root_issues: bool,
     #[prost(message, optional, tag = "7")]
     pub spec: ::core::option::Option<ClusterSpec>,
-    #[prost(message, optional, tag = "170")]
+    #[prost(message, optional, tag = "12")]
     pub ingress: ::core::option::Option<IngressState>,
     /// 32-byte key with which managers encrypt their keys while autolock is enabled.
     #[prost(bytes = "vec", tag = "8")]
@@ -30247,7 +30247,7 @@ pub struct ClusterState {
     pub former_validity: ::core::option::Option<::prost_types::Duration>,
     /// API server certificates from former root CAs, oldest first. They keep API tokens that pin those
     /// roots usable after a rotation.
-    #[prost(message, repeated, tag = "120")]
+    #[prost(message, repeated, tag = "13")]
     pub former_api_certificates: ::prost::alloc::vec::Vec<ServerCertificate>,
 }
 impl ::prost::Name for ClusterState {
@@ -30596,15 +30596,15 @@ pub enum ObjectKind {
     Network = 4,
     Stack = 5,
     Cluster = 6,
-    Token = 110,
+    Token = 11,
     Payload = 7,
     Container = 8,
-    Certificate = 170,
+    Certificate = 12,
     Revision = 9,
-    StackRevision = 130,
+    StackRevision = 13,
     Volume = 10,
-    Alert = 150,
-    Notifier = 151,
+    Alert = 14,
+    Notifier = 15,
 }
 impl ObjectKind {
     /// String value of the enum field names used in the ProtoBuf definition.
