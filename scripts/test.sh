@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 need_to_build
 need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl \
     docker-registry docker-registry openssl openssl zstd zstd strace strace nsenter util-linux faketime faketime \
-    mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs restic restic
+    mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs restic restic pebble pebble python3 python3
 need_sshd
 need_rsyslog
 # Compatibility tests compare Shoal with Docker. Do not install Docker under systemd, where the
@@ -72,7 +72,7 @@ if ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; the
     machine=$!
 fi
 say "running the network tests again with the iptables backend"
-SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges::
+SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges:: ingress::isolation::
 [ -z "${WITH_PACKAGE:-}" ] || scripts/package-test.sh
 if [ -n "$machine" ]; then
     say "waiting for the virtual machine"

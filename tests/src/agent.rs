@@ -232,6 +232,12 @@ impl Agent {
         processes("shoal-proxy", &self.dir().to_string_lossy())
     }
 
+    /// Returns the PIDs of the agent's HTTP ingress proxies.
+    #[must_use]
+    pub fn ingress_proxies(&self) -> Vec<u32> {
+        processes("shoal-ingress", &self.dir().to_string_lossy())
+    }
+
     /// Returns the PID of the running agent.
     #[must_use]
     pub fn pid(&self) -> u32 {

@@ -14,6 +14,7 @@ mod data_safety;
 mod docker;
 mod docker_scripts;
 mod image;
+mod ingress;
 mod managers;
 mod monitoring;
 mod network_volumes;

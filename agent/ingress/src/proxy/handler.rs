@@ -1,7 +1,7 @@
 //! Handles one request: routing, access checks, redirects and the exchange with a task.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use http::request::Parts;
 use http::uri::{self, Authority, PathAndQuery};
@@ -231,6 +231,7 @@ impl Exchange<'_> {
         let shorten = |text: &str| text.chars().take(MAX_LOGGED_CHARS).collect::<String>();
         let user_agent = head.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
         json!({
+            "time": shoal_proto::Timestamp::from(SystemTime::now()).to_string(),
             "client": self.origin.address,
             "method": shorten(head.method.as_str()),
             "host": shorten(self.authority.host()),

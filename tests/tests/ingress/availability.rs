@@ -1,0 +1,87 @@
+//! No request fails during updates, agent restarts, an upgrade or the loss of quorum.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
+use shoal_tests::{Agent, TestCluster, serial_guard, until};
+
+use super::{Curl, cannot_run, deploy, internal_ca};
+
+/// `web` has two replicas. `api` has one, and is on an internal network.
+fn stack(version: u32) -> String {
+    let order = ["start-first", "stop-first"][version as usize % 2];
+    format!(
+        "networks: {{private: {{internal: true}}}}
+services:
+  web:
+    <<: *app
+    environment: [VERSION={version}]
+    deploy: {{replicas: 2, update_config: {{order: {order}, monitor: 1ms}}}}
+    x-shoal-ingress: {{host: shop.lan, port: 8000, hold_timeout: 80s, headers: {{Version: {version}}}}}
+  api:
+    <<: *app
+    environment: [VERSION={version}]
+    networks: [private]
+    deploy: {{update_config: {{monitor: 1ms}}}}
+    x-shoal-ingress: {{host: shop.lan, path: /api, port: 9000, hold_timeout: 80s}}
+  chat:
+    <<: *app
+    x-shoal-ingress: shop.lan/chat:8000
+"
+    )
+}
+
+#[test]
+fn connections_survive_updates_and_agent_restarts() {
+    let _turn = serial_guard();
+    if cannot_run() {
+        return;
+    }
+    let mut cluster = TestCluster::start_with(3, 0, &["--election-timeout", "3s"]);
+    let (outside, first) = (cluster.switch.host(50), &cluster.managers[0]);
+    first.must(&["cluster", "update", "--node-down-after", "10m"]);
+    first.import_packed("python");
+    deploy(first, "shop", &stack(0));
+    let ca = internal_ca(first);
+    let mut client = outside.command("python3");
+    client.args(["-c", include_str!("client.py"), &ca]);
+    for agent in &cluster.managers {
+        client.arg(agent.host.address());
+        for path in ["", "api", "chat"] {
+            let curl = Curl { from: &outside, to: &agent.host, ca: &ca };
+            curl.expect(&format!("https://shop.lan/{path}"), "HTTP/2 200");
+        }
+    }
+    let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut reports = BufReader::new(client.stdout.take().unwrap()).lines();
+    let mut assert_no_error = |step: &str| {
+        // The write fails if the client has exited, but its report is still readable.
+        let _ = writeln!(client.stdin.as_ref().unwrap());
+        assert_eq!(reports.next().unwrap().unwrap(), "ok", "{step}");
+    };
+    assert_no_error("start");
+
+    first.must(&["ingress", "renew", "shop.lan"]);
+    for version in 1..=10 {
+        deploy(first, "shop", &stack(version));
+        assert_no_error(&format!("update {version}"));
+    }
+
+    for (agent, signal) in cluster.managers.iter_mut().zip(["-9", "-TERM", "-9"]) {
+        agent.kill(signal);
+    }
+    assert_no_error("no agent runs");
+    cluster.managers[0].restart_worker();
+    assert_no_error("one agent runs without quorum");
+    cluster.managers[1].upgrade();
+    cluster.managers[1..].iter_mut().for_each(Agent::restart_worker);
+    cluster.wait_until_healthy();
+    let upgraded = || cluster.managers[1].ingress_proxies();
+    until("a new proxy runs beside the old one", upgraded, |pids| pids.len() == 2);
+    assert_no_error("all agents have restarted");
+    deploy(&cluster.managers[0], "shop", &stack(11));
+    assert_no_error("update after the restarts");
+
+    assert!(client.wait().unwrap().success());
+    until("the old proxy exits with its last WebSocket", upgraded, |pids| pids.len() == 1);
+}
