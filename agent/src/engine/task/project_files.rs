@@ -1,5 +1,6 @@
 //! Writes a task's private copy of its Compose project files, before any container can access it.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -15,6 +16,7 @@ use shoal_runtime::IdRange;
 
 /// Writes the tree at `at`, replacing anything left by an earlier attempt.
 pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::Result<()> {
+    check_structure(tree)?;
     match fs::symlink_metadata(at) {
         Ok(found) if found.is_dir() => remove_tree(at)?,
         Ok(_) => remove_file(at)?,
@@ -50,6 +52,22 @@ pub(super) fn write(tree: &FileTree, at: &Path, range: Option<IdRange>) -> io::R
         let modified = entry.modified_at.as_ref().map(system_time);
         modified.map_or(Ok(()), |at| File::open(&path)?.set_modified(at))?;
         fs::set_permissions(&path, Permissions::from_mode(entry.mode & 0o7777))?;
+    }
+    Ok(())
+}
+
+/// Rejects a tree that is a symlink or has an entry below one. Either would reach the host's files.
+fn check_structure(tree: &FileTree) -> io::Result<()> {
+    let mut dirs = BTreeSet::new();
+    for entry in &tree.entries {
+        let path = Path::new(OsStr::from_bytes(&entry.path));
+        let is_link = matches!(entry.content, Some(Content::Link(_)));
+        if !path.parent().map_or(!is_link, |parent| dirs.contains(parent)) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry has no parent directory"));
+        }
+        if entry.content.is_none() {
+            dirs.insert(path);
+        }
     }
     Ok(())
 }
@@ -138,6 +156,15 @@ mod tests {
         drop(deepest);
         write(&tree, &at, None).unwrap();
         assert_eq!(fs::read_dir(&at).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn rejects_symlink_as_root_or_parent() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = |path| entry(path, 0o777, Some(Content::Link(b"..".to_vec())));
+        for entries in [vec![link("")], vec![entry("", 0o755, None), link("a"), link("a/b")]] {
+            assert!(write(&FileTree { entries }, &dir.path().join("t"), None).is_err());
+        }
     }
 
     #[test]
