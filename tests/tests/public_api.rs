@@ -7,4 +7,7 @@ mod port_forward;
 mod remote_ctl;
 mod requests;
 mod roles;
+mod round_trips;
+mod stack_history;
+mod stack_source;
 mod watch;

@@ -63,7 +63,10 @@ fn check_structure(tree: &FileTree) -> io::Result<()> {
         let path = Path::new(OsStr::from_bytes(&entry.path));
         let is_link = matches!(entry.content, Some(Content::Link(_)));
         if !path.parent().map_or(!is_link, |parent| dirs.contains(parent)) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry has no parent directory"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "an entry has no parent directory",
+            ));
         }
         if entry.content.is_none() {
             dirs.insert(path);

@@ -99,8 +99,7 @@ fn with_images<C: BuildContext>(
 ) -> Job<C> {
     let mut job = job.clone();
     for (context, other) in std::mem::take(&mut job.needs) {
-        // The node finds an image by its digest, whatever its name.
-        let tag = jobs[other].spec.tags.first().map_or("untagged", String::as_str);
+        let tag = jobs[other].spec.tags.first().map(String::as_str).unwrap_or_default();
         let digest = built[other].as_ref().map(|done| done.digest.as_str()).unwrap_or_default();
         job.contexts.insert(context, C::image(format!("{tag}@{digest}")));
     }

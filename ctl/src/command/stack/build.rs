@@ -6,6 +6,7 @@ use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use shoal_compose::{ServiceBuild, Stack};
 use shoal_deploy::build::{self, BuildPolicy, max_parallel, pin, select_builds};
+use shoal_proto::spec::image_name;
 
 use super::files::{Files, LoadedStack, ProjectInput};
 use super::project_source::{build_job, report};
@@ -148,9 +149,8 @@ pub(super) async fn before_deploy(
     }
     let mut jobs = build::plan(client, source, stack, policy).await.map_err(report)?;
     let tags: Vec<String> = jobs.iter().flat_map(|job| job.spec.tags.first().cloned()).collect();
-    for job in jobs.iter_mut().filter(|_| tagging == Tagging::Untagged) {
-        job.spec.tags.clear();
-        job.spec.cache_to.clear();
+    if tagging == Tagging::Untagged {
+        untag(&mut jobs);
     }
     let style = style(stack, Style::Auto)?;
     match run::build(client, jobs, &Destination::image(), style, max_parallel(stack)?).await? {
@@ -158,6 +158,16 @@ pub(super) async fn before_deploy(
         Outcome::Exit(code) => return Ok(Some(code)),
     }
     Ok(None)
+}
+
+/// Removes the jobs' tags. A base image gets a scratch tag, by which the other jobs find it.
+fn untag(jobs: &mut [Job]) {
+    let bases: Vec<usize> = jobs.iter().flat_map(|job| job.needs.values().copied()).collect();
+    for (index, job) in jobs.iter_mut().enumerate() {
+        let tag = job.spec.tags.first().filter(|_| bases.contains(&index));
+        let scratch = tag.map(|tag| format!("{}:shoal-plan-{index}", image_name::repository(tag)));
+        (job.spec.tags, job.spec.cache_to) = (scratch.into_iter().collect(), Vec::new());
+    }
 }
 
 /// Returns the progress style, using `COMPOSE_PROGRESS` or `BUILDKIT_PROGRESS` if it is `Auto`.

@@ -17,6 +17,8 @@ use crate::store::Store;
 pub(super) fn take(store: &Store, name: &str) -> StackSpec {
     let Some(stack) = store.stack_by_name(name) else { return StackSpec::default() };
     let declared = stack.spec.payloads.iter().filter_map(|payload| payload.spec.as_ref());
+    // Project files of several stacks can have the same name, so they are found by reference.
+    let declared = declared.filter(|spec| spec.kind() != PayloadKind::Files);
     let mut payloads: Vec<_> =
         declared.filter_map(|spec| store.newest_payload(spec.kind(), &spec.name)).collect();
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
@@ -44,7 +46,7 @@ pub(super) fn take(store: &Store, name: &str) -> StackSpec {
     let payloads = payloads.into_iter().map(|payload| StackPayload {
         key: payload.id.to_string(),
         spec: Some((*payload.spec).clone()),
-        external: payload.stack != Some(stack.id) && payload.kind() != PayloadKind::Files,
+        external: payload.stack != Some(stack.id),
         ..StackPayload::default()
     });
     StackSpec {
