@@ -14,6 +14,8 @@ scripts/docs-links.py
 say "buf lint"
 npm_install agent/dashboard/web
 buf lint proto
+say "dashboard"
+scripts/dashboard.sh --check
 say "cargo fmt"
 cargo fmt --all --check
 say "checking that the demo and the tests share one build"

@@ -21,6 +21,7 @@ deb=$work/deb
 mv "$deb/usr/share/zsh/site-functions" "$deb/usr/share/zsh/vendor-completions"
 mkdir -p "$deb/etc/shoal/certs.d" "$deb/DEBIAN"
 install -D -m 644 LICENSE "$deb/usr/share/doc/shoal/copyright"
+install -m 644 agent/dashboard/dist/licenses.txt "$deb/usr/share/doc/shoal/dashboard-licenses.txt"
 gzip -9 -n -c CHANGELOG.md >"$deb/usr/share/doc/shoal/changelog.gz"
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$deb/DEBIAN"
 echo /etc/shoal/agent.toml >"$deb/DEBIAN/conffiles"

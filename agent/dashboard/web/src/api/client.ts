@@ -1,0 +1,52 @@
+// Clients for unary calls, over gRPC-Web. For streaming calls, see stream.ts.
+
+import type { Interceptor } from "@connectrpc/connect";
+import { createClient } from "@connectrpc/connect";
+import { createGrpcWebTransport } from "@connectrpc/connect-web";
+import {
+  Alerts,
+  Configs,
+  Control,
+  Images,
+  Ingress,
+  Projects,
+  Secrets,
+  Stacks,
+  Stats,
+  Tokens,
+  Volumes,
+} from "@/generated";
+import { checkSession, sessionKey } from "./session";
+
+const CALL_TIMEOUT_MS = 120_000;
+
+const authenticate: Interceptor = (next) => async (request) => {
+  const key = sessionKey.peek();
+  request.header.set("shoal-session-key", key ?? "");
+  try {
+    return await next(request);
+  } catch (error) {
+    checkSession(key, error);
+    throw error;
+  }
+};
+
+const transport = createGrpcWebTransport({
+  baseUrl: "/api",
+  interceptors: [authenticate],
+  defaultTimeoutMs: CALL_TIMEOUT_MS,
+});
+
+export const api = {
+  alerts: createClient(Alerts, transport),
+  configs: createClient(Configs, transport),
+  control: createClient(Control, transport),
+  images: createClient(Images, transport),
+  ingress: createClient(Ingress, transport),
+  projects: createClient(Projects, transport),
+  secrets: createClient(Secrets, transport),
+  stacks: createClient(Stacks, transport),
+  stats: createClient(Stats, transport),
+  tokens: createClient(Tokens, transport),
+  volumes: createClient(Volumes, transport),
+};

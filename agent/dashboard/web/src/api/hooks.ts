@@ -1,0 +1,93 @@
+// Hooks for data that `Watch` does not deliver, and for calls that change the cluster.
+
+import { signal } from "@preact/signals";
+import { useEffect, useState } from "preact/hooks";
+import { pageVisible } from "@/state/page";
+import { errorMessage, isTransient } from "./errors";
+
+const ERROR_RETRY_INTERVAL_MS = 5000;
+
+/** Counts completed actions. Every query reloads after an action. */
+const actionCount = signal(0);
+
+export interface Query<T> {
+  data?: T;
+  error?: string;
+}
+
+interface QueryOptions {
+  intervalMs?: number;
+  /** Reloads when this value changes, and shows the previous result meanwhile. */
+  version?: unknown;
+}
+
+/** Like `useEffect`, with a signal that is aborted on cleanup. */
+export function useAbortableEffect(run: (abort: AbortSignal) => unknown, inputs: unknown[]) {
+  useEffect(() => {
+    const controller = new AbortController();
+    run(controller.signal);
+    return () => controller.abort();
+  }, inputs);
+}
+
+/** Loads the data that `keys` identify. Retries after errors, and pauses in a hidden tab. */
+export function useQuery<T>(
+  load: (options: { signal: AbortSignal }) => Promise<T>,
+  keys: (string | number | bigint | undefined)[],
+  { intervalMs, version }: QueryOptions = {},
+): Query<T> {
+  const key = keys.join("\n");
+  const [result, setResult] = useState<Query<T> & { key: string }>({ key });
+  const visible = pageVisible.value;
+
+  useAbortableEffect(
+    async (abort) => {
+      while (visible && !abort.aborted) {
+        let delay = intervalMs;
+        try {
+          const data = await load({ signal: abort });
+          if (!abort.aborted) setResult({ key, data });
+        } catch (error) {
+          if (abort.aborted) return;
+          setResult((previous) => ({
+            ...(previous.key === key && previous),
+            key,
+            error: errorMessage(error),
+          }));
+          if (isTransient(error)) delay = ERROR_RETRY_INTERVAL_MS;
+        }
+        if (!delay) return;
+        await new Promise((resolve) => setTimeout(resolve, delay));
+      }
+    },
+    [key, version, visible, actionCount.value],
+  );
+
+  return result.key === key ? result : {};
+}
+
+/** Tracks the progress and the error of a call that the user starts. */
+export function useAction() {
+  const [state, setState] = useState({ busy: false, error: "" });
+  const run = async (action: () => Promise<unknown>) => {
+    setState({ busy: true, error: "" });
+    try {
+      await action();
+      setState({ busy: false, error: "" });
+      actionCount.value++;
+    } catch (error) {
+      setState({ busy: false, error: errorMessage(error) });
+    }
+  };
+  return { ...state, run };
+}
+
+/** Returns `value` once it has stopped changing for `delayMs`. */
+export function useDebounced<T>(value: T, delayMs: number): T {
+  const [settled, setSettled] = useState(value);
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(value), delayMs);
+    return () => clearTimeout(timer);
+  }, [value, delayMs]);
+  return settled;
+}

@@ -1,0 +1,42 @@
+// Naming, sorting and filtering of API objects.
+
+import type { ClusterVolume, Task } from "@/generated";
+import { shortId } from "./format";
+
+const collator = new Intl.Collator("en", { numeric: true });
+
+export function nameOf(object?: { spec?: { name: string } }): string {
+  return object?.spec?.name ?? "";
+}
+
+export function taskName(task: Task): string {
+  return `${task.serviceName}.${task.slot || shortId(task.id)}`;
+}
+
+/** Sorts by name in natural order, so that node2 precedes node10. */
+export function sortedBy<T>(items: Iterable<T>, name: (item: T) => string): T[] {
+  return [...items].sort((a, b) => collator.compare(name(a), name(b)));
+}
+
+/** Returns whether `text` contains every word of `query`, ignoring case. */
+export function matchesQuery(text: string, query: string): boolean {
+  const haystack = text.toLowerCase();
+  return query
+    .toLowerCase()
+    .split(/\s+/)
+    .every((word) => haystack.includes(word));
+}
+
+export function newestFirst(a: Task, b: Task): number {
+  return Number((b.meta?.createdVersion ?? 0n) - (a.meta?.createdVersion ?? 0n));
+}
+
+/** Returns the names of the services that currently mount a volume. */
+export function volumeUsers({ users }: ClusterVolume): string[] {
+  return [...new Set(users.filter(({ former }) => !former).map(({ service }) => service))];
+}
+
+/** Returns the name that selects a volume in backup calls. */
+export function volumeReference({ name, nodeName, perNode }: ClusterVolume): string {
+  return perNode ? `${name}@${nodeName}` : name;
+}

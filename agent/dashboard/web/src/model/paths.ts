@@ -1,0 +1,12 @@
+const under = (prefix: string) => (name: string) => `${prefix}/${encodeURIComponent(name)}`;
+
+/** URLs of the detail pages. Tasks and volumes are addressed by ID, other objects by name. */
+export const paths = {
+  stack: under("/stacks"),
+  editor: under("/deploy"),
+  service: under("/services"),
+  task: under("/tasks"),
+  node: under("/nodes"),
+  volume: under("/volumes"),
+  network: under("/networks"),
+};

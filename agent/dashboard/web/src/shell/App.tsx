@@ -1,0 +1,75 @@
+import type { ComponentChildren } from "preact";
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLocation } from "wouter-preact";
+import { api } from "@/api/client";
+import { errorMessage } from "@/api/errors";
+import { useAbortableEffect, useQuery } from "@/api/hooks";
+import { sessionKey } from "@/api/session";
+import { user } from "@/state/user";
+import { connection, watchCluster } from "@/state/watch";
+import { Card } from "@/ui/Card";
+import { DialogHost } from "@/ui/Dialog";
+import { Loaded, Loading, Notice } from "@/ui/states";
+import { Toasts } from "@/ui/Toasts";
+import { LoginPage } from "./LoginPage";
+import { Routes } from "./Routes";
+import { Sidebar } from "./Sidebar";
+import { Topbar } from "./Topbar";
+
+export function App() {
+  return sessionKey.value ? <Shell key={sessionKey.value} /> : <LoginPage />;
+}
+
+function Shell() {
+  const [path] = useLocation();
+  const [menuOpen, setMenuOpen] = useState(false);
+  const main = useRef<HTMLElement>(null);
+  const { loaded, lost } = connection.value;
+  const identity = useQuery(async (options) => {
+    user.value = await api.tokens.whoAmI({}, options);
+    return true;
+  }, []);
+  useAbortableEffect(watchCluster, []);
+
+  useLayoutEffect(() => {
+    setMenuOpen(false);
+    scrollTo(0, 0);
+    // Keeps the keyboard focus in the content if the followed link has disappeared.
+    if (document.activeElement === document.body) main.current?.focus({ preventScroll: true });
+  }, [path]);
+
+  return (
+    <div class="shell">
+      <a class="skip-link visually-hidden" href="#content">
+        Skip to content
+      </a>
+      <Sidebar open={menuOpen} />
+      <Topbar menuOpen={menuOpen} onToggleMenu={() => setMenuOpen(!menuOpen)} />
+      <main id="content" class="column" ref={main} tabIndex={-1} data-stale={Boolean(lost)}>
+        {loaded && identity.data ? (
+          <ErrorBoundary path={path}>
+            <Routes />
+          </ErrorBoundary>
+        ) : (
+          <Card>
+            <Loaded query={identity}>{() => <Loading />}</Loaded>
+          </Card>
+        )}
+      </main>
+      <DialogHost />
+      <Toasts />
+    </div>
+  );
+}
+
+function ErrorBoundary({ path, children }: { path: string; children: ComponentChildren }) {
+  const [error, reset] = useErrorBoundary((cause) => reportError(cause));
+  useEffect(reset, [path]);
+  return error ? (
+    <Notice tone="bad" title="Cannot display this page">
+      {errorMessage(error)}
+    </Notice>
+  ) : (
+    children
+  );
+}

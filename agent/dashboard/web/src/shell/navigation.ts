@@ -1,0 +1,50 @@
+import {
+  ActivityIcon,
+  BellIcon,
+  BoxIcon,
+  DatabaseIcon,
+  FileTextIcon,
+  GlobeIcon,
+  KeyRoundIcon,
+  LayersIcon,
+  LayoutDashboardIcon,
+  LockIcon,
+  type LucideIcon,
+  NetworkIcon,
+  PackageIcon,
+  ServerIcon,
+} from "lucide-preact";
+import { isAdmin } from "@/state/user";
+
+export interface Destination {
+  label: string;
+  href: string;
+  icon: LucideIcon;
+}
+
+/** Returns the top-level pages that the user may open, by section title. */
+export function navigationSections(): Record<string, Destination[]> {
+  return {
+    Cluster: [
+      { label: "Overview", href: "/", icon: LayoutDashboardIcon },
+      { label: "Alerts", href: "/alerts", icon: BellIcon },
+      { label: "Events", href: "/events", icon: ActivityIcon },
+    ],
+    Workloads: [
+      { label: "Stacks", href: "/stacks", icon: LayersIcon },
+      { label: "Services", href: "/services", icon: BoxIcon },
+      { label: "Ingress", href: "/ingress", icon: GlobeIcon },
+    ],
+    Infrastructure: [
+      { label: "Nodes", href: "/nodes", icon: ServerIcon },
+      { label: "Volumes", href: "/volumes", icon: DatabaseIcon },
+      { label: "Networks", href: "/networks", icon: NetworkIcon },
+      { label: "Images", href: "/images", icon: PackageIcon },
+    ],
+    Configuration: [
+      { label: "Secrets", href: "/secrets", icon: LockIcon },
+      { label: "Configs", href: "/configs", icon: FileTextIcon },
+      ...(isAdmin() ? [{ label: "Tokens", href: "/tokens", icon: KeyRoundIcon }] : []),
+    ],
+  };
+}

@@ -1,0 +1,196 @@
+// Derives the status that the dashboard shows for each kind of object.
+
+import { timestampMs } from "@bufbuild/protobuf/wkt";
+import {
+  type Alert,
+  AlertCondition,
+  AlertSeverity,
+  type ClusterVolume,
+  Health,
+  type Node,
+  NodeAvailability,
+  NodeRole,
+  NodeState,
+  type Service,
+  type Stack,
+  type Task,
+  TaskState,
+  UpdateState,
+  type VolumeOperation,
+  VolumeOperationKind,
+  VolumePhase,
+  VolumeState,
+} from "@/generated";
+import { plural, sentenceCase } from "@/model/format";
+import {
+  alertsAbout,
+  cluster,
+  type LiveService,
+  servicesOfStack,
+  tasksOfNode,
+  tasksOfService,
+} from "./cluster";
+import { now } from "./page";
+
+/** How long a task must run after a failure before it is shown as healthy. */
+const RECOVERY_PERIOD_MS = 60_000;
+const MIN_CRASH_LOOP_FAILURES = 2;
+const TONES_BY_URGENCY = ["bad", "warning", "busy", "good", "neutral"] as const;
+
+export type Tone = (typeof TONES_BY_URGENCY)[number];
+
+export interface Status {
+  tone: Tone;
+  label: string;
+}
+
+const status = (tone: Tone, label: string): Status => ({ tone, label });
+
+export function isProblem({ tone }: Status): boolean {
+  return tone === "bad" || tone === "warning";
+}
+
+/** Compares statuses so that the most urgent sorts first. */
+export function byUrgency(a: Status, b: Status): number {
+  return TONES_BY_URGENCY.indexOf(a.tone) - TONES_BY_URGENCY.indexOf(b.tone);
+}
+
+export function mostUrgent(first: Status, others: Status[]): Status {
+  return others.reduce((worst, next) => (byUrgency(next, worst) < 0 ? next : worst), first);
+}
+
+/** Returns whether a task occupies its slot, as opposed to being part of the slot's history. */
+export function isCurrent(task: Task): boolean {
+  if (task.desiredState >= TaskState.SHUTDOWN) return false;
+  return (
+    isRunning(task) ||
+    task.jobIteration >= (cluster.services.get(task.serviceId)?.job?.iteration ?? 0n)
+  );
+}
+
+function isLost(task: Task): boolean {
+  return cluster.nodes.get(task.nodeId)?.status?.state === NodeState.DOWN;
+}
+
+export function isRunning(task: Task): boolean {
+  return task.status?.state === TaskState.RUNNING && !isLost(task);
+}
+
+export function hasFailed(task: Task): boolean {
+  return task.status?.state === TaskState.FAILED || task.status?.state === TaskState.REJECTED;
+}
+
+function isRecovering(task: Task): boolean {
+  if (task.failures === 0) return false;
+  const since = task.status?.since;
+  return !isRunning(task) || !since || now.value - timestampMs(since) < RECOVERY_PERIOD_MS;
+}
+
+export function taskStatus(task: Task): Status {
+  const state = task.status?.state ?? TaskState.NEW;
+  if (hasFailed(task)) return status("bad", task.status?.oomKilled ? "Out of memory" : "Failed");
+  if (state === TaskState.COMPLETE) return status("neutral", "Completed");
+  if (state > TaskState.RUNNING) return status("neutral", "Stopped");
+  if (isLost(task)) return status("bad", "Lost");
+  if (task.desiredState >= TaskState.SHUTDOWN) return status("neutral", "Stopping");
+  if (task.status?.health === Health.UNHEALTHY) return status("bad", "Unhealthy");
+  if (isRecovering(task)) {
+    return task.failures >= MIN_CRASH_LOOP_FAILURES
+      ? status("bad", "Crash loop")
+      : status("warning", "Restarted");
+  }
+  if (state === TaskState.RUNNING) return status("good", "Running");
+  if (task.waitingFor) return status("warning", "Waiting");
+  return state <= TaskState.PENDING ? status("warning", "Pending") : status("busy", "Starting");
+}
+
+/** Explains a task's state. Empty if the task runs normally. */
+export function taskReason(task: Task): string {
+  const reason = task.status?.error || task.stopReason || task.waitingFor;
+  if (reason) return reason;
+  if (task.status?.state !== TaskState.RUNNING) return task.status?.message ?? "";
+  if (isLost(task)) return "its node is down";
+  if (task.status.health === Health.UNHEALTHY) return "its health check fails";
+  if (isRecovering(task)) return `restarted after ${plural(task.failures, "failure")}`;
+  return task.volumeWarning || task.status.mountWarning;
+}
+
+export function alertStatus({ severity, condition }: Alert): Status {
+  const label =
+    condition === AlertCondition.OOM_KILL
+      ? "Out of memory"
+      : sentenceCase(AlertCondition[condition]?.replace(/^SERVICE_/, ""));
+  return status(severity === AlertSeverity.CRITICAL ? "bad" : "warning", label);
+}
+
+export function isJob(service: Service): boolean {
+  const mode = service.spec?.mode?.mode.case;
+  return mode === "replicatedJob" || mode === "globalJob";
+}
+
+function progressStatus(service: LiveService): Status {
+  const { running, desired, completed } = service.counts;
+  switch (service.update?.state) {
+    case UpdateState.UPDATING:
+      return status("busy", "Updating");
+    case UpdateState.ROLLING_BACK:
+      return status("busy", "Rolling back");
+    case UpdateState.PAUSED:
+    case UpdateState.ROLLBACK_PAUSED:
+      return status("warning", "Update paused");
+  }
+  if (running < desired) return status("busy", "Starting");
+  if (desired > 0) return status("good", "Running");
+  if (service.spec?.schedule)
+    return status("neutral", service.spec.schedule.suspended ? "Suspended" : "Scheduled");
+  return status("neutral", completed > 0 ? "Completed" : "Stopped");
+}
+
+/** A service with an alert or a troubled task is never shown as healthy, whatever its counts are. */
+export function serviceStatus(service: LiveService): Status {
+  if (service.removing) return status("neutral", "Removing");
+  const tasks = tasksOfService(service.id).filter(isCurrent).map(taskStatus).filter(isProblem);
+  return mostUrgent(progressStatus(service), [
+    ...alertsAbout(service.id).map(alertStatus),
+    ...tasks,
+  ]);
+}
+
+export function stackStatus(stack: Stack): Status {
+  if (stack.removing) return status("neutral", "Removing");
+  return mostUrgent(status("neutral", "Idle"), servicesOfStack(stack.id).map(serviceStatus));
+}
+
+export function nodeStatus(node: Node): Status {
+  if (node.status?.state === NodeState.DOWN) return status("bad", "Down");
+  if (node.status?.state !== NodeState.READY) return status("warning", "Unknown");
+  const [alert] = alertsAbout(node.id);
+  if (alert) return alertStatus(alert);
+  if (node.status.unschedulableReason) return status("warning", "Unschedulable");
+  if (node.spec?.availability === NodeAvailability.PAUSE) return status("neutral", "Paused");
+  if (node.spec?.availability !== NodeAvailability.DRAIN) return status("good", "Ready");
+  return tasksOfNode(node.id).some(isRunning)
+    ? status("busy", "Draining")
+    : status("neutral", "Drained");
+}
+
+export function nodeRole(node: Node): string {
+  if (node.spec?.role !== NodeRole.MANAGER) return "Worker";
+  return node.leader ? "Leader" : "Manager";
+}
+
+export function runningOperation({ operation }: ClusterVolume): VolumeOperation | undefined {
+  return operation && operation.phase < VolumePhase.SUCCEEDED ? operation : undefined;
+}
+
+export function volumeStatus(volume: ClusterVolume): Status {
+  const operation = runningOperation(volume);
+  if (operation)
+    return status("busy", `${sentenceCase(VolumeOperationKind[operation.kind])} in progress`);
+  if (volume.state === VolumeState.REMOVED) return status("bad", "Deleted");
+  if (volume.state !== VolumeState.READY)
+    return status("neutral", sentenceCase(VolumeState[volume.state]));
+  if (cluster.nodes.get(volume.nodeId)?.status?.state !== NodeState.READY)
+    return status("bad", "Unreachable");
+  return volume.backup?.error ? status("warning", "Backup failed") : status("good", "Ready");
+}

@@ -1,0 +1,28 @@
+// The user's permissions. They only select the actions to offer; the server enforces them.
+
+import { signal } from "@preact/signals";
+import { UserRole, type WhoAmIResponse } from "@/generated";
+
+export const user = signal<WhoAmIResponse>();
+
+const role = () => user.value?.access?.role ?? UserRole.UNSPECIFIED;
+
+export const isAdmin = () => role() === UserRole.ADMIN;
+export const canDeploy = () => role() >= UserRole.DEPLOYER;
+
+function matchesPattern(pattern: string, name: string): boolean {
+  const literals = pattern.split("*").map((part) => part.replace(/\W/g, "\\$&"));
+  return new RegExp(`^${literals.join(".*")}$`).test(name);
+}
+
+/** Returns whether the user may change a stack. Only admins manage objects outside any stack. */
+export function canManage(stack: string): boolean {
+  if (isAdmin()) return true;
+  const patterns = user.value?.access?.stacks ?? [];
+  return canDeploy() && stack !== "" && patterns.some((pattern) => matchesPattern(pattern, stack));
+}
+
+/** A viewer reads all logs, and a deployer only the logs of its own stacks. */
+export function canReadLogs(stack: string): boolean {
+  return role() === UserRole.VIEWER || canManage(stack);
+}

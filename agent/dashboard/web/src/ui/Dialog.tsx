@@ -1,0 +1,119 @@
+import { signal } from "@preact/signals";
+import type { ComponentChildren, JSX } from "preact";
+import { useLayoutEffect, useRef } from "preact/hooks";
+import { useLocation } from "wouter-preact";
+import { errorMessage } from "@/api/errors";
+import { useAction } from "@/api/hooks";
+import { Button, type ButtonStyle } from "./Button";
+import { Notice } from "./states";
+import { showToast } from "./Toasts";
+
+const activeDialog = signal<ComponentChildren>(null);
+
+/** Shows a dialog. It stays open even if a live update removes the button that opened it. */
+export function openDialog(dialog: ComponentChildren) {
+  activeDialog.value = dialog;
+}
+
+export function closeDialog() {
+  activeDialog.value = null;
+}
+
+/** Renders the open dialog, and closes it on navigation and logout. */
+export function DialogHost() {
+  const [path] = useLocation();
+  useLayoutEffect(() => closeDialog, [path]);
+  return activeDialog.value;
+}
+
+interface DialogProps {
+  label: string;
+  variant?: "search" | "wide";
+  children: ComponentChildren;
+}
+
+/** A modal dialog. The browser traps the focus, and restores it when the dialog closes. */
+export function Dialog({ label, variant, children }: DialogProps) {
+  const element = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => {
+    const dialog = element.current;
+    dialog?.showModal();
+    return () => dialog?.close();
+  }, []);
+  return (
+    <dialog ref={element} aria-label={label} data-variant={variant} onCancel={closeDialog}>
+      {children}
+    </dialog>
+  );
+}
+
+export function DialogButton({
+  dialog,
+  ...props
+}: ButtonStyle & { dialog: ComponentChildren; children: ComponentChildren }) {
+  return <Button aria-haspopup="dialog" onClick={() => openDialog(dialog)} {...props} />;
+}
+
+/** Performs the action with the values of the named fields, and returns a confirmation. */
+export type SubmitHandler = (field: (name: string) => string) => Promise<string>;
+
+interface FormDialogProps {
+  title: string;
+  submitLabel: string;
+  destructive?: boolean;
+  disabled?: boolean;
+  wide?: boolean;
+  onSubmit: SubmitHandler;
+  children: ComponentChildren;
+}
+
+/** A dialog that confirms an action. If the action fails, it keeps the input and shows the error. */
+export function FormDialog({
+  title,
+  submitLabel,
+  destructive,
+  disabled,
+  wide,
+  onSubmit,
+  children,
+}: FormDialogProps) {
+  const { busy, error, run } = useAction();
+  const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>) => {
+    event.preventDefault();
+    const form = new FormData(event.currentTarget);
+    const dialog = activeDialog.peek();
+    const isOpen = () => activeDialog.peek() === dialog;
+    run(async () => {
+      try {
+        showToast(await onSubmit((name) => String(form.get(name) ?? "")));
+      } catch (failure) {
+        if (isOpen()) throw failure;
+        showToast(`${submitLabel} failed: ${errorMessage(failure)}`);
+      }
+      if (isOpen()) closeDialog();
+    });
+  };
+
+  return (
+    <Dialog label={title} variant={wide ? "wide" : undefined}>
+      <form class="dialog-body" onSubmit={submit}>
+        <h2>{title}</h2>
+        {children}
+        {error && <Notice tone="bad">{error}</Notice>}
+        <footer>
+          <Button disabled={busy} onClick={closeDialog}>
+            Cancel
+          </Button>
+          <Button
+            type="submit"
+            variant={destructive ? "danger" : "primary"}
+            busy={busy}
+            disabled={disabled}
+          >
+            {submitLabel}
+          </Button>
+        </footer>
+      </form>
+    </Dialog>
+  );
+}

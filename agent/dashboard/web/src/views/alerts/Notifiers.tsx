@@ -1,0 +1,136 @@
+import { BellIcon, PlusIcon } from "lucide-preact";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import { type Notifier, NotifierKind } from "@/generated";
+import { Badge } from "@/ui/Badge";
+import { Card } from "@/ui/Card";
+import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { InputField, SelectField } from "@/ui/fields";
+import { Empty, Loaded } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
+import { Time } from "@/ui/text";
+
+const POLL_INTERVAL_MS = 5000;
+
+const FORMATS: Record<NotifierKind, string> = {
+  [NotifierKind.UNSPECIFIED]: "Detect from the URL",
+  [NotifierKind.WEBHOOK]: "JSON webhook",
+  [NotifierKind.SLACK]: "Slack",
+  [NotifierKind.NTFY]: "ntfy",
+};
+
+const COLUMNS: Column<Notifier>[] = [
+  { title: "Name", cell: ({ name }) => name },
+  {
+    title: "Status",
+    kind: "text",
+    cell: ({ error }) =>
+      error ? (
+        <>
+          <Badge tone="bad" label="Failing" />
+          <small>{error}</small>
+        </>
+      ) : (
+        <Badge tone="good" label="Active" />
+      ),
+  },
+  { title: "Format", cell: ({ kind }) => FORMATS[kind] },
+  { title: "Destination", cell: ({ origin }) => origin },
+  { title: "Last delivery", cell: ({ deliveredAt }) => <Time value={deliveredAt} /> },
+  { title: "Pending", kind: "number", cell: ({ pending }) => pending },
+  {
+    title: "Actions",
+    kind: "actions",
+    cell: ({ name }) => (
+      <>
+        <DialogButton variant="quiet" dialog={<TestDialog name={name} />}>
+          Test
+        </DialogButton>
+        <DialogButton variant="quiet" dialog={<RemoveDialog name={name} />}>
+          Remove
+        </DialogButton>
+      </>
+    ),
+  },
+];
+
+export function Notifiers() {
+  const query = useQuery((options) => api.alerts.listNotifiers({}, options), [], {
+    intervalMs: POLL_INTERVAL_MS,
+  });
+  const empty = (
+    <Empty icon={BellIcon} title="No notifiers">
+      Add a notifier to send alerts to Slack, ntfy or a webhook.
+    </Empty>
+  );
+  return (
+    <Card
+      title="Notifiers"
+      actions={
+        <DialogButton icon={PlusIcon} dialog={<AddDialog />}>
+          Add notifier
+        </DialogButton>
+      }
+    >
+      <Loaded query={query}>
+        {({ notifiers }) => (
+          <Table rows={notifiers} columns={COLUMNS} rowKey={({ name }) => name} empty={empty} />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+function AddDialog() {
+  const add: SubmitHandler = async (field) => {
+    await api.alerts.createNotifier({
+      name: field("name"),
+      url: field("url"),
+      kind: Number(field("kind")),
+    });
+    return `Added ${field("name")}`;
+  };
+  return (
+    <FormDialog title="Add a notifier" submitLabel="Add" onSubmit={add}>
+      <InputField label="Name" name="name" required />
+      <InputField
+        label="URL"
+        name="url"
+        type="url"
+        required
+        hint="The URL is stored as a secret and is not shown again."
+      />
+      <SelectField label="Format" name="kind">
+        {Object.entries(FORMATS).map(([kind, label]) => (
+          <option key={kind} value={kind}>
+            {label}
+          </option>
+        ))}
+      </SelectField>
+    </FormDialog>
+  );
+}
+
+function TestDialog({ name }: { name: string }) {
+  const send = async () => {
+    await api.alerts.testNotifier({ name });
+    return `${name} accepted the test message`;
+  };
+  return (
+    <FormDialog title={`Test ${name}`} submitLabel="Send" onSubmit={send}>
+      <p>The leader sends one test message to this notifier.</p>
+    </FormDialog>
+  );
+}
+
+function RemoveDialog({ name }: { name: string }) {
+  const remove = async () => {
+    await api.alerts.removeNotifier({ name });
+    return `Removed ${name}`;
+  };
+  return (
+    <FormDialog title={`Remove ${name}?`} submitLabel="Remove" destructive onSubmit={remove}>
+      <p>It receives no further alerts, and its undelivered notifications are discarded.</p>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,108 @@
+import { ListChecksIcon, PlusIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
+import { useAction, useDebounced, useQuery } from "@/api/hooks";
+import type { ComposeProject, ProjectDiagnostic } from "@/generated";
+import { paths } from "@/model/paths";
+import { canDeploy, canManage } from "@/state/user";
+import { Button, LinkButton } from "@/ui/Button";
+import { openDialog } from "@/ui/Dialog";
+import { NotFound, Page } from "@/ui/Page";
+import { Loaded, Notice } from "@/ui/states";
+import { showToast } from "@/ui/Toasts";
+import { DeployDialog } from "./DeployDialog";
+import { type Draft, loadDraft, useDraft } from "./draft";
+import { ProjectEditor } from "./ProjectEditor";
+import { DeploySettings, Problems, Variables } from "./panels";
+
+const VALIDATION_DELAY_MS = 400;
+
+export function DeployButton() {
+  return (
+    canDeploy() && (
+      <LinkButton variant="primary" icon={PlusIcon} href="/deploy">
+        Deploy a stack
+      </LinkButton>
+    )
+  );
+}
+
+export function DeployPage({ stack = "" }: { stack?: string }) {
+  return (stack ? canManage(stack) : canDeploy()) ? (
+    <DraftLoader stack={stack} />
+  ) : (
+    <NotFound what="This page" />
+  );
+}
+
+function DraftLoader({ stack }: { stack: string }) {
+  const original = useQuery((options) => loadDraft(stack, options), [stack]);
+  return <Loaded query={original}>{(draft) => <DeployForm original={draft} />}</Loaded>;
+}
+
+function DeployForm({ original }: { original: Draft }) {
+  const { draft, update, discard } = useDraft(original);
+  const { stack, project, options } = draft;
+  const isBlank = project.files.every(({ content }) => content.length === 0);
+  const settled = useDebounced(draft, VALIDATION_DELAY_MS);
+  const validation = useQuery(
+    async (call) =>
+      isBlank ? [] : (await api.projects.validateProject({ stack, project }, call)).diagnostics,
+    [],
+    { version: settled },
+  );
+  // A plan also finds problems that depend on the cluster, such as a port that is in use.
+  const [planned, setPlanned] = useState<{
+    project: ComposeProject;
+    diagnostics: ProjectDiagnostic[];
+  }>();
+  const diagnostics = (planned?.project === project ? planned.diagnostics : validation.data) ?? [];
+  const planning = useAction();
+
+  const review = async () => {
+    const response = await api.projects.planProject({ stack, project, options });
+    setPlanned({ project, diagnostics: response.diagnostics });
+    if (response.plan)
+      openDialog(<DeployDialog draft={draft} plan={response.plan} onDeployed={discard} />);
+    else showToast("Fix the errors in the compose file first");
+  };
+
+  const actions = (
+    <>
+      {draft !== original && <Button onClick={discard}>Discard changes</Button>}
+      <Button
+        variant="primary"
+        icon={ListChecksIcon}
+        busy={planning.busy}
+        disabled={isBlank}
+        onClick={() => planning.run(review)}
+      >
+        Review plan
+      </Button>
+    </>
+  );
+  const heading = original.stack
+    ? { title: "Edit", parent: { label: stack, href: paths.stack(stack) } }
+    : { title: "Deploy a stack", parent: { label: "Stacks", href: "/stacks" } };
+  return (
+    <Page {...heading} actions={actions}>
+      {planning.error && (
+        <Notice tone="bad" title="Cannot plan the deploy">
+          {planning.error}
+        </Notice>
+      )}
+      <div class="split">
+        <ProjectEditor
+          project={project}
+          diagnostics={diagnostics}
+          onChange={(changed) => update({ project: changed })}
+        />
+        <div class="column">
+          <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />
+          {!isBlank && <Problems diagnostics={diagnostics} error={validation.error} />}
+          <Variables project={project} onChange={(changed) => update({ project: changed })} />
+        </div>
+      </div>
+    </Page>
+  );
+}

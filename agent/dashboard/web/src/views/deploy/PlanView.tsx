@@ -1,0 +1,40 @@
+import type { StackPlan, TaskPlan } from "@/generated";
+import { plural } from "@/model/format";
+import { Card } from "@/ui/Card";
+import { Notice, Notices } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
+import { Diff } from "./Diff";
+
+const COLUMNS: Column<TaskPlan>[] = [
+  { title: "Service", cell: ({ service }) => service },
+  { title: "Tasks to start", kind: "number", cell: ({ start }) => start || null },
+  { title: "To restart", kind: "number", cell: ({ restart }) => restart.length || null },
+  { title: "To stop", kind: "number", cell: ({ stop }) => stop.length || null },
+];
+
+export function PlanView({ plan }: { plan: StackPlan }) {
+  const unschedulable = plan.tasks
+    .filter((tasks) => tasks.unschedulable > 0)
+    .map(
+      (tasks) =>
+        `${plural(tasks.unschedulable, "task")} of ${tasks.service} cannot be scheduled: ${tasks.unschedulableReason}`,
+    );
+  return (
+    <>
+      <Notices tone="bad" messages={unschedulable} />
+      <Notices tone="warning" messages={plan.warnings} />
+      {plan.orphanedServices.length > 0 && (
+        <Notice tone="neutral">
+          These services are not in the compose file and keep running:{" "}
+          {plan.orphanedServices.join(", ")}
+        </Notice>
+      )}
+      {plan.tasks.length > 0 && (
+        <Card>
+          <Table rows={plan.tasks} columns={COLUMNS} rowKey={({ service }) => service} />
+        </Card>
+      )}
+      <Diff changes={plan.changes} />
+    </>
+  );
+}

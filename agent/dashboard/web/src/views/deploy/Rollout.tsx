@@ -1,0 +1,111 @@
+import { signal } from "@preact/signals";
+import { XIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { navigate } from "wouter-preact/use-browser-location";
+import { errorMessage, withRetries } from "@/api/errors";
+import { type Query, useAbortableEffect } from "@/api/hooks";
+import { openStream } from "@/api/stream";
+import {
+  Control,
+  type DeployStackResponse,
+  RolloutState,
+  type RolloutStatus,
+  type Stack,
+} from "@/generated";
+import { nameOf } from "@/model/objects";
+import { paths } from "@/model/paths";
+import { cluster } from "@/state/cluster";
+import type { Status } from "@/state/status";
+import { Badge } from "@/ui/Badge";
+import { IconButton } from "@/ui/Button";
+import { Card } from "@/ui/Card";
+import { Meter } from "@/ui/Meter";
+import { Loaded, Notices } from "@/ui/states";
+
+/** How long tasks must stay up before a rollout counts as complete. */
+const MONITOR_PERIOD = { seconds: 2n };
+const STACK_ARRIVAL_TIMEOUT_MS = 3000;
+const STACK_ARRIVAL_INTERVAL_MS = 50;
+
+const STATES: Record<RolloutState, Status> = {
+  [RolloutState.IN_PROGRESS]: { tone: "busy", label: "In progress" },
+  [RolloutState.DONE]: { tone: "good", label: "Complete" },
+  [RolloutState.FAILED]: { tone: "bad", label: "Failed" },
+};
+
+/** The latest deploy or rollback from this tab, until its result has been seen. */
+const latest = signal<DeployStackResponse>();
+
+function dismiss() {
+  latest.value = undefined;
+}
+
+/** Opens the stack's page with the progress of a deploy. */
+export async function showRollout(deployed?: DeployStackResponse) {
+  const name = nameOf(deployed?.stack);
+  // The response can overtake the watch, and the page would then report a missing stack.
+  const deadline = Date.now() + STACK_ARRIVAL_TIMEOUT_MS;
+  while (!cluster.stacks.named(name) && Date.now() < deadline) {
+    await new Promise((resolve) => setTimeout(resolve, STACK_ARRIVAL_INTERVAL_MS));
+  }
+  latest.value = deployed;
+  navigate(paths.stack(name));
+}
+
+export function Rollout({ stack }: { stack: Stack }) {
+  const deployed = latest.value;
+  return deployed?.stack?.id === stack.id && <RolloutCard key={deployed} deployed={deployed} />;
+}
+
+function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
+  const [progress, setProgress] = useState<Query<RolloutStatus>>({});
+  useAbortableEffect(
+    async (abort) => {
+      const request = { services: deployed.awaited, monitor: MONITOR_PERIOD };
+      const watch = () =>
+        openStream(Control.method.watchRollout, request, {
+          abort,
+          onMessage: (data) => setProgress({ data }),
+        }).done;
+      await withRetries(abort, watch, (error) =>
+        setProgress(({ data }) => ({ data, error: errorMessage(error) })),
+      );
+      // A finished rollout is not shown again after the user has left the page.
+      abort.addEventListener("abort", () => latest.peek() === deployed && dismiss());
+    },
+    [deployed],
+  );
+
+  const status = STATES[progress.data?.state ?? RolloutState.IN_PROGRESS];
+  const actions = (
+    <span class="row" role="status">
+      <Badge {...status} />
+      <IconButton label="Dismiss" icon={XIcon} onClick={dismiss} />
+    </span>
+  );
+  return (
+    <Card title={`Rollout of revision ${deployed.stack?.revision}`} actions={actions} padded>
+      <Loaded query={progress}>
+        {({ services, reasons }) => (
+          <>
+            {services.map(({ name, up, desired, activity }) => (
+              <Meter
+                key={name}
+                label={name}
+                value={Number(up)}
+                max={Number(desired)}
+                tone={status.tone}
+                detail={`${activity && `${activity} · `}${up} of ${desired}`}
+              />
+            ))}
+            <Notices tone={status.tone === "bad" ? "bad" : "warning"} messages={reasons} />
+            <Notices
+              tone="warning"
+              messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
+            />
+          </>
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -1,0 +1,60 @@
+import { ActivityIcon } from "lucide-preact";
+import type { HistoryEntry } from "@/generated";
+import { shortId, shortImage } from "@/model/format";
+import { Card } from "@/ui/Card";
+import { Empty, Loaded } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
+import { Time } from "@/ui/text";
+import { useEvents } from "./useEvents";
+
+/** Formats an event's attributes, and joins NAME.old and NAME.new into one change. */
+function details({ attributes }: HistoryEntry): string {
+  const values = new Map(attributes.map(({ name, value }) => [name, shortImage(value)]));
+  const names = new Set(attributes.map(({ name }) => name.replace(/\.(old|new)$/, "")));
+  const change = (name: string) =>
+    `${values.get(`${name}.old`) ?? "none"} → ${values.get(`${name}.new`) ?? "none"}`;
+  return [...names].map((name) => `${name}: ${values.get(name) ?? change(name)}`).join(" · ");
+}
+
+const COLUMNS: Column<HistoryEntry>[] = [
+  { title: "Object", cell: ({ name, id }) => name || shortId(id) },
+  { title: "Event", cell: ({ kind, action }) => `${kind} ${action}` },
+  { title: "Time", cell: ({ time }) => <Time value={time} /> },
+  { title: "User", cell: ({ author }) => author?.user || null },
+  {
+    title: "Details",
+    kind: "text",
+    cell: (entry) => entry.attributes.length > 0 && <small>{details(entry)}</small>,
+  },
+];
+
+/** Object names by kind, such as `{ service: ["shop_web"] }`. */
+type Subjects = Record<string, string[]>;
+
+function concerns(entry: HistoryEntry, subjects: Subjects): boolean {
+  return [{ name: entry.kind, value: entry.name }, ...entry.attributes].some(({ name, value }) =>
+    subjects[name]?.includes(value),
+  );
+}
+
+/** Lists the events that concern the objects in `about`, or all events. */
+export function EventTable({ about }: { about?: Subjects }) {
+  const query = useEvents((entry) => !about || concerns(entry, about), JSON.stringify(about));
+  return (
+    <Card>
+      <Loaded query={query}>
+        {(entries) => (
+          <Table
+            rows={entries}
+            columns={COLUMNS}
+            rowKey={({ number }) => String(number)}
+            searchText={(entry) =>
+              [entry.name, entry.kind, entry.action, entry.author?.user, details(entry)].join(" ")
+            }
+            empty={<Empty icon={ActivityIcon} title="No recent events" />}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -1,0 +1,42 @@
+import { GlobeIcon } from "lucide-preact";
+import { Card } from "@/ui/Card";
+import { Page } from "@/ui/Page";
+import { Empty, Loaded, Notice } from "@/ui/states";
+import { Certificates } from "./Certificates";
+import { RouteTable, useRoutes } from "./RouteTable";
+
+export function IngressPage() {
+  const query = useRoutes();
+  return (
+    <Page title="Ingress" description="HTTP and HTTPS routes, served by every node.">
+      <Loaded query={query}>
+        {({ routes, nodeErrors }) => (
+          <>
+            {[...Map.groupBy(Object.keys(nodeErrors), (node) => nodeErrors[node])].map(
+              ([error, nodes]) => (
+                <Notice
+                  key={error}
+                  tone="bad"
+                  title={`Routes are not served on ${nodes.join(", ")}`}
+                >
+                  {error}
+                </Notice>
+              ),
+            )}
+            <Card title="Routes">
+              {routes.length > 0 ? (
+                <RouteTable routes={routes} />
+              ) : (
+                <Empty icon={GlobeIcon} title="No routes yet">
+                  To serve a service over HTTPS, add a line to it such as{" "}
+                  <code>x-shoal-ingress: shop.example.com:8000</code>
+                </Empty>
+              )}
+            </Card>
+            <Certificates routes={routes} />
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}

@@ -1,0 +1,110 @@
+import { Link } from "wouter-preact";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import { type RouteStatus, RouteTls, type RouteTraffic } from "@/generated";
+import { formatLatency, formatNumber, formatPercent } from "@/model/format";
+import { paths } from "@/model/paths";
+import type { Status } from "@/state/status";
+import { Badge } from "@/ui/Badge";
+import { Card } from "@/ui/Card";
+import { Loaded, MissingNodes } from "@/ui/states";
+import { type Column, Table } from "@/ui/Table";
+import { usageInterval } from "@/views/usage/polling";
+import { certificateStatus } from "./Certificates";
+
+const POLL_INTERVAL_MS = 5000;
+
+type RouteRow = RouteStatus & { traffic?: RouteTraffic };
+
+export function useRoutes(stack?: string) {
+  return useQuery((options) => api.ingress.listRoutes({ stack }, options), [stack], {
+    intervalMs: POLL_INTERVAL_MS,
+  });
+}
+
+function routeStatus({ route, readyTasks, certificate }: RouteStatus): Status {
+  if (readyTasks === 0 && !route?.redirect) return { tone: "bad", label: "No healthy task" };
+  const tls = certificateStatus(certificate);
+  if (route?.tls === RouteTls.NONE || tls.tone === "good")
+    return { tone: "good", label: "Serving" };
+  return { tone: tls.tone, label: `Certificate ${tls.label.toLowerCase()}` };
+}
+
+/** A column that is empty for a route without recent requests. */
+function trafficColumn(title: string, format: (traffic: RouteTraffic) => string): Column<RouteRow> {
+  return {
+    title,
+    kind: "number",
+    cell: ({ traffic }) => (traffic?.requestsPerSecond ? format(traffic) : null),
+  };
+}
+
+const COLUMNS: Column<RouteRow>[] = [
+  {
+    title: "URL",
+    kind: "text",
+    cell: ({ url }) =>
+      /^https?:\/\/[^*]/.test(url) ? (
+        <a href={url} target="_blank" rel="noreferrer">
+          {url}
+        </a>
+      ) : (
+        url
+      ),
+  },
+  { title: "Status", cell: (row) => <Badge {...routeStatus(row)} /> },
+  {
+    title: "Target",
+    cell: ({ route, service }) =>
+      route?.redirect || (
+        <Link href={paths.service(service)}>
+          {service}:{route?.port}
+        </Link>
+      ),
+  },
+  trafficColumn("Requests/s", (traffic) => formatNumber(traffic.requestsPerSecond)),
+  trafficColumn("4xx", (traffic) =>
+    formatPercent(traffic.clientErrorsPerSecond / traffic.requestsPerSecond),
+  ),
+  trafficColumn("5xx", (traffic) =>
+    formatPercent(traffic.serverErrorsPerSecond / traffic.requestsPerSecond),
+  ),
+  trafficColumn("Median", (traffic) => formatLatency(traffic.latencyP50Seconds)),
+  trafficColumn("p99", (traffic) => formatLatency(traffic.latencyP99Seconds)),
+];
+
+export function RouteTable({ routes }: { routes: RouteStatus[] }) {
+  const { data, error } = useQuery((options) => api.stats.getRouteTraffic({}, options), [], {
+    intervalMs: usageInterval(),
+  });
+  const key = (route?: { host: string; path: string }) => `${route?.host}${route?.path}`;
+  const traffic = new Map(data?.routes.map((route) => [key(route), route]));
+  return (
+    <>
+      <Table
+        rows={routes.map((row) => ({ ...row, traffic: traffic.get(key(row.route)) }))}
+        columns={COLUMNS}
+        rowKey={({ url }) => url}
+        searchText={({ url, service }) => `${url} ${service}`}
+      />
+      <p class="footnote">
+        {error ? `Cannot load the traffic: ${error}` : "Traffic and latency cover the last minute."}
+      </p>
+      <MissingNodes errors={data?.nodeErrors ?? []} />
+    </>
+  );
+}
+
+/** Shows the routes of a stack, or of one of its services. */
+export function RouteCard({ stack, service }: { stack: string; service?: string }) {
+  const query = useRoutes(stack);
+  return (
+    <Card title="Routes" actions={<Link href="/ingress">Certificates</Link>}>
+      <Loaded query={query}>
+        {({ routes }) => (
+          <RouteTable routes={routes.filter((route) => !service || route.service === service)} />
+        )}
+      </Loaded>
+    </Card>
+  );
+}

@@ -1,0 +1,43 @@
+import type { Node } from "@/generated";
+import { formatResources } from "@/model/format";
+import { nameOf } from "@/model/objects";
+import { cluster, tasksOfNode } from "@/state/cluster";
+import { isRunning, nodeRole, nodeStatus } from "@/state/status";
+import { Badge } from "@/ui/Badge";
+import { Card } from "@/ui/Card";
+import { Page } from "@/ui/Page";
+import { type Column, Table } from "@/ui/Table";
+import { NodeLink } from "@/ui/text";
+import { UsageCharts } from "@/views/usage/UsageCharts";
+
+const COLUMNS: Column<Node>[] = [
+  { title: "Name", cell: ({ id }) => <NodeLink id={id} /> },
+  { title: "Status", cell: (node) => <Badge {...nodeStatus(node)} /> },
+  { title: "Role", cell: nodeRole },
+  { title: "Address", cell: ({ status }) => status?.address },
+  { title: "Resources", cell: ({ description }) => formatResources(description?.resources) },
+  { title: "Version", cell: ({ description }) => description?.agentVersion },
+  {
+    title: "Running tasks",
+    kind: "number",
+    cell: ({ id }) => tasksOfNode(id).filter(isRunning).length,
+  },
+];
+
+export function NodesPage() {
+  return (
+    <Page title="Nodes" description="The hosts of the cluster.">
+      <Card>
+        <Table
+          rows={cluster.nodes.list}
+          columns={COLUMNS}
+          rowKey={({ id }) => id}
+          searchText={(node) =>
+            [nameOf(node), nodeStatus(node).label, nodeRole(node), node.status?.address].join(" ")
+          }
+        />
+      </Card>
+      <UsageCharts />
+    </Page>
+  );
+}

@@ -1,0 +1,89 @@
+import { Link } from "wouter-preact";
+import { formatNumber } from "@/model/format";
+import { cluster } from "@/state/cluster";
+import {
+  alertStatus,
+  byUrgency,
+  isCurrent,
+  isProblem,
+  nodeStatus,
+  type Status,
+  serviceStatus,
+  stackStatus,
+  taskStatus,
+} from "@/state/status";
+import { Card } from "@/ui/Card";
+import { Page } from "@/ui/Page";
+import { AlertList } from "@/views/alerts/AlertList";
+import { DeployButton } from "@/views/deploy/DeployPage";
+import { Capacity } from "@/views/usage/Capacity";
+import { NodeMap } from "./NodeMap";
+import { RecentDeploys } from "./RecentDeploys";
+
+const MAX_ALERTS = 4;
+
+export function OverviewPage() {
+  const alerts = cluster.alerts.list;
+  const nodes = cluster.nodes.list.map(nodeStatus);
+  const services = cluster.services.list.map(serviceStatus);
+  const [worst] = [...alerts.map(alertStatus), ...nodes, ...services]
+    .filter(isProblem)
+    .sort(byUrgency);
+  const health: Status = worst
+    ? { tone: worst.tone, label: "Needs attention" }
+    : { tone: "good", label: "Healthy" };
+
+  return (
+    <Page title="Overview" status={health} actions={<DeployButton />}>
+      <div class="tiles">
+        <Tile title="Nodes" href="/nodes" statuses={nodes} />
+        <Tile title="Stacks" href="/stacks" statuses={cluster.stacks.list.map(stackStatus)} />
+        <Tile title="Services" href="/services" statuses={services} />
+        <Tile
+          title="Tasks"
+          href="/services"
+          statuses={cluster.tasks.list.filter(isCurrent).map(taskStatus)}
+        />
+      </div>
+      <div class="split">
+        <div class="column">
+          <Card
+            title="Active alerts"
+            actions={
+              alerts.length > MAX_ALERTS && <Link href="/alerts">Show all {alerts.length}</Link>
+            }
+          >
+            <AlertList alerts={alerts} limit={MAX_ALERTS} />
+          </Card>
+          <NodeMap />
+        </div>
+        <div class="column">
+          <Capacity />
+          <RecentDeploys />
+        </div>
+      </div>
+    </Page>
+  );
+}
+
+function summarize(statuses: Status[]): Status {
+  const problems = statuses.filter(isProblem).sort(byUrgency);
+  const busy = statuses.filter(({ tone }) => tone === "busy").length;
+  if (problems[0])
+    return { tone: problems[0].tone, label: `${formatNumber(problems.length)} with problems` };
+  if (busy > 0) return { tone: "busy", label: `${formatNumber(busy)} in progress` };
+  return statuses.length > 0
+    ? { tone: "good", label: "All healthy" }
+    : { tone: "neutral", label: "None yet" };
+}
+
+function Tile({ title, href, statuses }: { title: string; href: string; statuses: Status[] }) {
+  const { tone, label } = summarize(statuses);
+  return (
+    <Link class="card tile" href={href} data-tone={tone}>
+      {title}
+      <strong>{formatNumber(statuses.length)}</strong>
+      <small>{label}</small>
+    </Link>
+  );
+}

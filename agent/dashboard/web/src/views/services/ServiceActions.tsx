@@ -1,0 +1,166 @@
+import { RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { api } from "@/api/client";
+import { useQuery } from "@/api/hooks";
+import { UpdateOrder, VolumeReplicas } from "@/generated";
+import { plural, shortImage } from "@/model/format";
+import { nameOf, volumeUsers } from "@/model/objects";
+import { cluster, type LiveService } from "@/state/cluster";
+import { isJob } from "@/state/status";
+import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
+import { InputField, SelectField } from "@/ui/fields";
+import { Loaded, Notice } from "@/ui/states";
+
+export function ServiceActions({ service }: { service: LiveService }) {
+  const mode = service.spec?.mode?.mode;
+  return (
+    <>
+      <DialogButton icon={Undo2Icon} dialog={<RollbackDialog name={nameOf(service)} />}>
+        Roll back
+      </DialogButton>
+      <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
+        Restart
+      </DialogButton>
+      {mode?.case === "replicated" && (
+        <DialogButton
+          variant="primary"
+          icon={ScalingIcon}
+          dialog={<ScaleDialog name={nameOf(service)} current={Number(mode.value.replicas)} />}
+        >
+          Scale
+        </DialogButton>
+      )}
+    </>
+  );
+}
+
+function ScaleDialog({ name, current }: { name: string; current: number }) {
+  const [replicas, setReplicas] = useState(current);
+  const needsVolumeChoice =
+    replicas > 1 &&
+    cluster.volumes.list.some(
+      (volume) =>
+        volume.replicas === VolumeReplicas.UNSPECIFIED && volumeUsers(volume).includes(name),
+    );
+  const scale: SubmitHandler = async (field) => {
+    const { warnings } = await api.control.scaleService({
+      service: name,
+      replicas: BigInt(replicas),
+      volumeReplicas: Number(field("volumes")),
+    });
+    return [`Scaling ${name} to ${plural(replicas, "replica")}`, ...warnings].join("\n");
+  };
+  return (
+    <FormDialog
+      title={`Scale ${name}`}
+      submitLabel="Scale"
+      destructive={replicas === 0 && current > 0}
+      onSubmit={scale}
+    >
+      <InputField
+        label="Replicas"
+        type="number"
+        min={0}
+        required
+        defaultValue={current}
+        onInput={(event) => setReplicas(event.currentTarget.valueAsNumber)}
+      />
+      {needsVolumeChoice && (
+        <SelectField
+          label="Volumes"
+          name="volumes"
+          required
+          hint="Most databases corrupt their data if two replicas share it."
+        >
+          <option value="">Choose…</option>
+          <option value={VolumeReplicas.SEPARATE}>Each new replica gets an empty volume</option>
+          <option value={VolumeReplicas.SHARED}>All replicas share the volume on one node</option>
+        </SelectField>
+      )}
+      {replicas < current && (
+        <Notice tone="warning">
+          {replicas === 0
+            ? "This stops all tasks. The service is unavailable until you scale it up."
+            : `This stops ${plural(current - replicas, "task")}.`}
+        </Notice>
+      )}
+    </FormDialog>
+  );
+}
+
+function RestartDialog({ service }: { service: LiveService }) {
+  const name = nameOf(service);
+  const restart = async () => {
+    const { spec, meta } = (await api.control.getService({ service: name })).service ?? {};
+    if (spec?.task) spec.task.forceUpdate++;
+    const { warnings } = await api.control.updateService({
+      service: name,
+      version: meta?.version,
+      spec,
+    });
+    return [`Restarting ${name}`, ...warnings].join("\n");
+  };
+  const { order, parallelism = 1n } = service.spec?.update ?? {};
+  const stopsAll =
+    order !== UpdateOrder.START_FIRST &&
+    (parallelism === 0n || parallelism >= service.counts.desired);
+  return (
+    <FormDialog title={`Restart ${name}?`} submitLabel="Restart" destructive onSubmit={restart}>
+      <p>This replaces every task with a new container. Files written outside volumes are lost.</p>
+      {stopsAll && !isJob(service) && (
+        <Notice tone="warning">The service is unavailable until a new task is running.</Notice>
+      )}
+    </FormDialog>
+  );
+}
+
+function RollbackDialog({ name }: { name: string }) {
+  const earlier = useQuery(
+    async (options) => {
+      const { service } = await api.control.getService({ service: name }, options);
+      return service?.revisions.slice(0, -1).reverse() ?? [];
+    },
+    [name],
+  );
+  const rollBack: SubmitHandler = async (field) => {
+    const { revision, unchanged } = await api.control.rollbackService({
+      service: name,
+      revision: BigInt(field("revision")),
+    });
+    return unchanged
+      ? `${name} already matches revision ${revision}`
+      : `Restoring revision ${revision} of ${name}`;
+  };
+  return (
+    <FormDialog
+      title={`Roll back ${name}?`}
+      submitLabel="Roll back"
+      destructive
+      disabled={!earlier.data?.length}
+      onSubmit={rollBack}
+    >
+      <Loaded query={earlier}>
+        {(revisions) =>
+          revisions.length === 0 ? (
+            <p>This service has no earlier revision.</p>
+          ) : (
+            <>
+              <p>
+                This replaces the tasks that differ from the selected revision. Data in volumes is
+                not rolled back.
+              </p>
+              <SelectField label="Revision" name="revision">
+                {revisions.map(({ number, spec, origin }) => (
+                  <option
+                    key={number}
+                    value={String(number)}
+                  >{`#${number} · ${shortImage(spec?.task?.container?.image)} · ${origin}`}</option>
+                ))}
+              </SelectField>
+            </>
+          )
+        }
+      </Loaded>
+    </FormDialog>
+  );
+}

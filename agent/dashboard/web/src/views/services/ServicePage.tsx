@@ -1,0 +1,93 @@
+import { UpdateState } from "@/generated";
+import { plural, sentenceCase } from "@/model/format";
+import { paths } from "@/model/paths";
+import { cluster, type LiveService, stackNameOf, tasksOfService } from "@/state/cluster";
+import { isCurrent, serviceStatus } from "@/state/status";
+import { canManage, canReadLogs } from "@/state/user";
+import { Card } from "@/ui/Card";
+import { Meter } from "@/ui/Meter";
+import { NotFound, Page } from "@/ui/Page";
+import { Tabs } from "@/ui/Tabs";
+import { Time } from "@/ui/text";
+import { AlertNotices } from "@/views/alerts/AlertList";
+import { EventTable } from "@/views/events/EventTable";
+import { RouteCard } from "@/views/ingress/RouteTable";
+import { LogViewer } from "@/views/logs/LogViewer";
+import { TaskProblems } from "@/views/tasks/TaskProblems";
+import { TaskTable } from "@/views/tasks/TaskTable";
+import { TerminalPanel } from "@/views/terminal/TerminalPanel";
+import { UsageCharts } from "@/views/usage/UsageCharts";
+import { ServiceSettings, ServiceSummaryCard } from "./details";
+import { ServiceActions } from "./ServiceActions";
+
+export function ServicePage({ name, tab }: { name: string; tab?: string }) {
+  const service = cluster.services.named(name);
+  if (!service) return <NotFound what={`Service ${name}`} />;
+  const stack = stackNameOf(service);
+  const tasks = tasksOfService(service.id);
+
+  const parent = stack
+    ? { label: stack, href: paths.stack(stack) }
+    : { label: "Services", href: "/services" };
+  const overview = (
+    <>
+      <AlertNotices id={service.id} />
+      <UpdateProgress service={service} />
+      <TaskProblems tasks={tasks.filter(isCurrent)} />
+      <ServiceSummaryCard service={service} />
+      <TaskTable tasks={tasks} />
+      {Boolean(service.spec?.routes.length) && <RouteCard stack={stack} service={name} />}
+      <UsageCharts service={name} />
+    </>
+  );
+  return (
+    <Page
+      title={name}
+      parent={parent}
+      status={serviceStatus(service)}
+      actions={canManage(stack) && !service.removing && <ServiceActions service={service} />}
+    >
+      <Tabs
+        base={paths.service(name)}
+        selected={tab}
+        tabs={{
+          Overview: overview,
+          Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: service.id }} />,
+          Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
+          Settings: <ServiceSettings service={service} />,
+          Events: <EventTable about={{ service: [name] }} />,
+        }}
+      />
+    </Page>
+  );
+}
+
+function UpdateProgress({ service: { update, counts } }: { service: LiveService }) {
+  if (
+    !update ||
+    [UpdateState.NONE, UpdateState.COMPLETED, UpdateState.ROLLED_BACK].includes(update.state)
+  )
+    return null;
+  const paused =
+    update.state === UpdateState.PAUSED || update.state === UpdateState.ROLLBACK_PAUSED;
+  return (
+    <Card
+      title="Rollout"
+      padded
+      actions={
+        <small>
+          Started <Time value={update.startedAt} />
+        </small>
+      }
+    >
+      <Meter
+        label={sentenceCase(UpdateState[update.state])}
+        detail={`${counts.updated} of ${plural(counts.desired, "task")} up to date`}
+        value={Number(counts.updated)}
+        max={Number(counts.desired)}
+        tone={paused ? "warning" : "busy"}
+      />
+      {update.message && <p>{update.message}</p>}
+    </Card>
+  );
+}

@@ -1,0 +1,94 @@
+import { PayloadKind, RestartCondition, type Service, UpdateOrder } from "@/generated";
+import { formatPort, formatResources, plural, sentenceCase, shortImage } from "@/model/format";
+import { nameOf } from "@/model/objects";
+import { cluster, type LiveService } from "@/state/cluster";
+import { Labels, Tags } from "@/ui/Badge";
+import { Properties, Property } from "@/ui/Card";
+import { ServiceLinks, Time } from "@/ui/text";
+import { replicaCounts } from "./ServiceTable";
+
+const MODES = {
+  replicated: "Replicated",
+  global: "Global",
+  replicatedJob: "Job",
+  globalJob: "Global job",
+};
+
+export function ServiceSummaryCard({ service }: { service: LiveService }) {
+  const { spec, ports, job } = service;
+  return (
+    <Properties>
+      <Property name="Image">{shortImage(spec?.task?.container?.image)}</Property>
+      <Property name="Mode">{MODES[spec?.mode?.mode.case ?? "replicated"]}</Property>
+      <Property name="Replicas">{replicaCounts(service)}</Property>
+      {spec?.schedule ? (
+        <Property name="Schedule">
+          <code>{spec.schedule.cron}</code> <Time value={job?.nextAt} />
+        </Property>
+      ) : (
+        <Property name="Published ports">
+          <Tags values={ports.map(formatPort)} />
+        </Property>
+      )}
+    </Properties>
+  );
+}
+
+export function ServiceSettings({ service: { spec } }: { service: Service }) {
+  const task = spec?.task;
+  const container = task?.container;
+  if (!spec || !task || !container) return null;
+  const command = [...container.command, ...container.args].join(" ");
+  return (
+    <Properties stacked>
+      <Property name="Image">
+        <code>{container.image}</code>
+      </Property>
+      <Property name="Command">{command ? <pre>{command}</pre> : null}</Property>
+      <Property name="Environment">
+        {container.env.length > 0 && (
+          <details>
+            <summary>{plural(container.env.length, "variable")}</summary>
+            <pre>{container.env.join("\n")}</pre>
+          </details>
+        )}
+      </Property>
+      <Property name="Mounts">
+        <Tags
+          values={container.mounts.map(({ source, target, readOnly }) =>
+            [source, target, readOnly && "ro"].filter(Boolean).join(":"),
+          )}
+        />
+      </Property>
+      <Property name="Secrets and configs">
+        <Tags
+          values={container.payloads
+            .filter(({ kind }) => kind !== PayloadKind.FILES)
+            .map(({ name }) => name)}
+        />
+      </Property>
+      <Property name="Networks">
+        <Tags
+          values={task.networks.map(({ networkId }) => nameOf(cluster.networks.get(networkId)))}
+        />
+      </Property>
+      <Property name="Depends on">
+        <ServiceLinks names={spec.dependsOn.map(({ service }) => service)} />
+      </Property>
+      <Property name="Limits">{formatResources(container.limits)}</Property>
+      <Property name="Reservations">{formatResources(task.reservations)}</Property>
+      <Property name="Constraints">
+        <Tags values={task.placement?.constraints ?? []} />
+      </Property>
+      <Property name="Restart condition">
+        {sentenceCase(RestartCondition[task.restart?.condition ?? RestartCondition.ANY])}
+      </Property>
+      <Property name="Update order">
+        {sentenceCase(UpdateOrder[spec.update?.order ?? UpdateOrder.STOP_FIRST])}
+      </Property>
+      <Property name="Labels">
+        <Labels labels={spec.labels} />
+      </Property>
+    </Properties>
+  );
+}

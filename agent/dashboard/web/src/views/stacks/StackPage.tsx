@@ -1,0 +1,74 @@
+import { PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
+import { nameOf } from "@/model/objects";
+import { paths } from "@/model/paths";
+import { cluster, servicesOfStack } from "@/state/cluster";
+import { stackStatus } from "@/state/status";
+import { canManage, canReadLogs } from "@/state/user";
+import { LinkButton } from "@/ui/Button";
+import { Card } from "@/ui/Card";
+import { DialogButton } from "@/ui/Dialog";
+import { NotFound, Page } from "@/ui/Page";
+import { Tabs } from "@/ui/Tabs";
+import { Rollout } from "@/views/deploy/Rollout";
+import { EventTable } from "@/views/events/EventTable";
+import { RouteCard } from "@/views/ingress/RouteTable";
+import { LogViewer } from "@/views/logs/LogViewer";
+import { ServiceTable } from "@/views/services/ServiceTable";
+import { UsageCharts } from "@/views/usage/UsageCharts";
+import { DependencyGraph } from "./DependencyGraph";
+import { RemoveStackDialog, RollbackStackDialog } from "./dialogs";
+import { Revisions } from "./Revisions";
+import { StackSourceView } from "./StackSourceView";
+
+export function StackPage({ name, tab }: { name: string; tab?: string }) {
+  const stack = cluster.stacks.named(name);
+  if (!stack) return <NotFound what={`Stack ${name}`} />;
+  const services = servicesOfStack(stack.id);
+
+  const actions = canManage(name) && !stack.removing && (
+    <>
+      <DialogButton icon={Trash2Icon} dialog={<RemoveStackDialog stack={stack} />}>
+        Remove
+      </DialogButton>
+      {stack.revision > 1 && (
+        <DialogButton icon={Undo2Icon} dialog={<RollbackStackDialog stack={name} />}>
+          Roll back
+        </DialogButton>
+      )}
+      <LinkButton variant="primary" icon={PencilIcon} href={paths.editor(name)}>
+        Edit
+      </LinkButton>
+    </>
+  );
+  const overview = (
+    <>
+      <Rollout stack={stack} />
+      <Card title="Services">
+        <ServiceTable services={services} />
+      </Card>
+      <DependencyGraph services={services} />
+      {services.some(({ spec }) => spec?.routes.length) && <RouteCard stack={name} />}
+      <UsageCharts stack={name} />
+    </>
+  );
+  return (
+    <Page
+      title={name}
+      parent={{ label: "Stacks", href: "/stacks" }}
+      status={stackStatus(stack)}
+      actions={actions}
+    >
+      <Tabs
+        base={paths.stack(name)}
+        selected={tab}
+        tabs={{
+          Overview: overview,
+          Logs: canReadLogs(name) && <LogViewer name={name} source={{ stack: stack.id }} />,
+          Source: canManage(name) && <StackSourceView stack={stack} />,
+          Revisions: <Revisions stack={stack} />,
+          Events: <EventTable about={{ stack: [name], service: services.map(nameOf) }} />,
+        }}
+      />
+    </Page>
+  );
+}

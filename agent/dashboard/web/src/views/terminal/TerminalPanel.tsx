@@ -1,0 +1,83 @@
+import { PlugIcon, SquareTerminalIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
+import type { Task } from "@/generated";
+import { nameOf, sortedBy, taskName } from "@/model/objects";
+import { cluster } from "@/state/cluster";
+import { isRunning } from "@/state/status";
+import { Button } from "@/ui/Button";
+import { Card } from "@/ui/Card";
+import { Select } from "@/ui/fields";
+import { lazy } from "@/ui/lazy";
+import { Empty } from "@/ui/states";
+
+const TerminalScreen = lazy(async () => (await import("./TerminalScreen")).TerminalScreen);
+
+const DEFAULT_SHELL = ["sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"];
+
+export interface ExecTarget {
+  task: Task;
+  command: string[];
+}
+
+/** Runs a command in one of `tasks`. It waits for the user, so that a link cannot start a process. */
+export function TerminalPanel({ tasks }: { tasks: readonly Task[] }) {
+  const running = sortedBy(tasks.filter(isRunning), taskName);
+  const [taskId, setTaskId] = useState("");
+  const [command, setCommand] = useState("");
+  const [target, setTarget] = useState<ExecTarget>();
+  const task = running.find(({ id }) => id === taskId) ?? running[0];
+  if (!task && !target)
+    return (
+      <Card>
+        <Empty icon={SquareTerminalIcon} title="No running task">
+          A terminal needs a running container.
+        </Empty>
+      </Card>
+    );
+
+  const connect = (event: Event) => {
+    event.preventDefault();
+    if (task) setTarget({ task, command: command.match(/\S+/g) ?? DEFAULT_SHELL });
+  };
+  return (
+    <Card>
+      <form class="toolbar" onSubmit={connect}>
+        <Select label="Task" value={task?.id ?? ""} onChange={setTaskId}>
+          {running.map((item) => (
+            <option key={item.id} value={item.id}>
+              {taskName(item)} on {nameOf(cluster.nodes.get(item.nodeId))}
+            </option>
+          ))}
+        </Select>
+        <input
+          aria-label="Command"
+          placeholder="bash or sh"
+          autocapitalize="off"
+          value={command}
+          onInput={(event) => setCommand(event.currentTarget.value)}
+        />
+        <Button
+          type="submit"
+          variant={target ? undefined : "primary"}
+          icon={PlugIcon}
+          disabled={!task}
+        >
+          {target ? "Reconnect" : "Connect"}
+        </Button>
+      </form>
+      <div class="console terminal-screen">
+        {target ? (
+          <TerminalScreen key={target} {...target} />
+        ) : (
+          <Empty icon={SquareTerminalIcon} title="Not connected">
+            Connect to run a shell in the task's container.
+          </Empty>
+        )}
+      </div>
+      <p class="footnote">
+        {target && `Session in ${taskName(target.task)}. `}Leaving this page ends the session.
+        Shift+Tab moves the focus out of the terminal.
+      </p>
+    </Card>
+  );
+}

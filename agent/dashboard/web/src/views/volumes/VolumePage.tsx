@@ -1,0 +1,140 @@
+import { ArchiveIcon, ArrowRightLeftIcon } from "lucide-preact";
+import {
+  type BackupPolicy,
+  type ClusterVolume,
+  type VolumeOperation,
+  VolumeOperationKind,
+  VolumePhase,
+} from "@/generated";
+import { sentenceCase } from "@/model/format";
+import { nameOf, volumeUsers } from "@/model/objects";
+import { cluster } from "@/state/cluster";
+import { runningOperation, volumeStatus } from "@/state/status";
+import { canManage, isAdmin } from "@/state/user";
+import { Tags } from "@/ui/Badge";
+import { Card, Properties, Property } from "@/ui/Card";
+import { DialogButton } from "@/ui/Dialog";
+import { NotFound, Page } from "@/ui/Page";
+import { Empty, Notice, Notices } from "@/ui/states";
+import { NodeLink, ServiceLinks, Time } from "@/ui/text";
+import { AlertNotices } from "@/views/alerts/AlertList";
+import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
+import { Snapshots } from "./Snapshots";
+
+const PHASES: Partial<Record<VolumePhase, string>> = {
+  [VolumePhase.ONLINE]: "Copying data while the services run.",
+  [VolumePhase.STOPPING]: "Stopping the services that use the volume.",
+  [VolumePhase.OFFLINE]: "Copying data while the services are stopped.",
+  [VolumePhase.COMMITTED]: "Switching to the new copy.",
+};
+
+/** Returns the stack that declares a volume, and the volume's backup policy. */
+function declarationOf({ source }: ClusterVolume): { stack: string; policy?: BackupPolicy } {
+  const declarations = cluster.stacks.list.flatMap((stack) =>
+    (stack.spec?.volumes ?? [])
+      .filter(({ name }) => name === source)
+      .map(({ backup }) => ({ stack: nameOf(stack), policy: backup })),
+  );
+  return declarations.find(({ policy }) => policy) ?? declarations[0] ?? { stack: "" };
+}
+
+export function VolumePage({ id }: { id: string }) {
+  const volume = cluster.volumes.get(id);
+  if (!volume) return <NotFound what="This volume" />;
+  const { stack, policy } = declarationOf(volume);
+  const isHostPath = volume.name.startsWith("/");
+
+  const actions = !isHostPath && !runningOperation(volume) && (
+    <>
+      {isAdmin() && !volume.perNode && (
+        <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
+          Move
+        </DialogButton>
+      )}
+      {(policy ? canManage(stack) : isAdmin()) && (
+        <DialogButton
+          variant="primary"
+          icon={ArchiveIcon}
+          dialog={<BackUpDialog volume={volume} policy={policy} />}
+        >
+          Back up
+        </DialogButton>
+      )}
+    </>
+  );
+  return (
+    <Page
+      title={volume.name}
+      parent={{ label: "Volumes", href: "/volumes" }}
+      status={volumeStatus(volume)}
+      actions={actions}
+    >
+      <AlertNotices id={id} />
+      {volume.operation && <OperationNotice operation={volume.operation} />}
+      <Notices tone="warning" messages={[volume.backup?.warning]} />
+      <Properties>
+        <Property name="Node">
+          <NodeLink id={volume.nodeId} />
+        </Property>
+        <Property name="Used by">
+          <ServiceLinks names={volumeUsers(volume)} />
+        </Property>
+        <Property name="Created">
+          <Time value={volume.meta?.createdAt} />
+        </Property>
+        <Property name="Stale copies on">
+          {volume.staleCopies.map(({ nodeName }) => nodeName).join(", ")}
+        </Property>
+        <Property name="Last backup">
+          <Time value={volume.backup?.succeededAt} />
+        </Property>
+        <Property name="Backup schedule">
+          {policy?.schedule && <code>{policy.schedule}</code>}
+        </Property>
+        <Property name="Repository">{policy?.repository?.location}</Property>
+        <Property name="Retention">
+          <Tags
+            values={Object.entries(policy?.keep ?? {}).map(([rule, count]) => `${rule}: ${count}`)}
+          />
+        </Property>
+      </Properties>
+      {!isHostPath && canManage(stack) && (
+        <Card title="Backups">
+          {policy ? (
+            <Snapshots volume={volume} />
+          ) : (
+            <Empty icon={ArchiveIcon} title="No backup policy">
+              Add <code>x-shoal-backup</code> to the volume in its compose file to schedule backups
+              and list them here.
+            </Empty>
+          )}
+        </Card>
+      )}
+    </Page>
+  );
+}
+
+function OperationNotice({
+  operation: { kind, phase, error, startedAt },
+}: {
+  operation: VolumeOperation;
+}) {
+  const name = sentenceCase(VolumeOperationKind[kind]);
+  if (phase === VolumePhase.FAILED)
+    return (
+      <Notice tone="bad" title={`${name} failed`}>
+        {error}
+      </Notice>
+    );
+  if (phase === VolumePhase.SUCCEEDED)
+    return (
+      <Notice tone="good">
+        {name} succeeded. It started <Time value={startedAt} />.
+      </Notice>
+    );
+  return (
+    <Notice tone="busy" title={`${name} in progress`}>
+      {error || PHASES[phase]}
+    </Notice>
+  );
+}
