@@ -1,6 +1,6 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
-.PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto picture package install uninstall
+.PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto dashboard screenshots picture package install uninstall
 
 help:
 	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
@@ -20,6 +20,8 @@ help:
 	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
 	@echo "make bench         run the benchmarks, against Docker if it is installed"
 	@echo "make proto         regenerate the Rust code for the .proto files"
+	@echo "make dashboard     check the dashboard's sources and rebuild its bundle"
+	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"
 	@echo "make picture       render the README's terminal picture from the running demo"
 	@echo "make package       build a .deb, and an archive with an install script for hosts without apt"
 	@echo "make install       install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
@@ -76,6 +78,13 @@ bench:
 
 proto:
 	@cargo run --manifest-path proto/generate/Cargo.toml --target-dir target/generate
+
+dashboard:
+	@scripts/dashboard.sh
+
+screenshots:
+	@scripts/test.sh --ignored browser::every_view
+	@cp target/screenshots/overview-light.png docs/dashboard.png
 
 picture:
 	@scripts/picture.sh

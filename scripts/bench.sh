@@ -11,6 +11,7 @@ need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry d
     dnsmasq dnsmasq-base rsync rsync docker-compose docker-compose
 need wrk wrk h2load nghttp2-client openssl openssl
 examples/images/pack.sh target/test-images nginx
+need_browser
 say "building"
 cargo build --release -q -p shoal-agent -p shoal-ctl
 cargo bench -q -p shoal-tests --no-run

@@ -115,6 +115,14 @@ npm_install() {
     cp "$1/package-lock.json" "$1/node_modules/.installed"
 }
 
+# Installs Playwright and Chromium. Ubuntu has Chromium only as a snap; install Google Chrome there.
+need_browser() {
+    npm_install agent/dashboard/web
+    mkdir -p target/tools
+    ln -sf "$(node -p process.execPath)" target/tools/nodejs
+    [ -x /usr/bin/google-chrome ] || grep -qs '^ID=ubuntu' /etc/os-release || need /usr/bin/chromium chromium
+}
+
 host_triple() { rustc -vV | sed -n 's/^host: //p'; }
 
 # debian ROOT OPTION...: bootstraps a minimal system with this host's mirror and release.

@@ -10,6 +10,7 @@ need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl
     mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs restic restic pebble pebble python3 python3
 need_sshd
 need_rsyslog
+need_browser
 # Compatibility tests compare Shoal with Docker. Do not install Docker under systemd, where the
 # package would start the daemon and change the host's firewall.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "Docker is not available; skipping the comparison tests"

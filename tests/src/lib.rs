@@ -7,6 +7,7 @@ mod agent;
 pub mod api_client;
 mod api_port;
 pub mod bench_stats;
+mod browser;
 pub mod builder;
 mod busybox;
 mod cdi;
@@ -30,6 +31,7 @@ mod wait;
 
 pub use agent::{Agent, Output, firewall};
 pub use api_port::API_FLAGS;
+pub use browser::BrowserLab;
 pub use busybox::busybox_root;
 pub use cdi::CdiFile;
 pub use disk::Disk;

@@ -6,6 +6,7 @@
 mod acceptance;
 mod access;
 mod api_fuzz;
+mod browser;
 mod cluster;
 mod compatibility;
 mod container_names;

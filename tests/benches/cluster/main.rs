@@ -6,6 +6,7 @@
 //! - `rollout`: creating, scaling and updating a service.
 //! - `pulls`: 20 agents pulling the same image concurrently.
 //! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
+//! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
 //!
@@ -15,6 +16,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
 mod concurrent_pulls;
+mod dashboard;
 mod ingress;
 mod rollout;
 mod swarm;
@@ -46,6 +48,9 @@ fn main() {
     }
     if is_selected("ingress") {
         ingress::measure(runs);
+    }
+    if is_selected("dashboard") {
+        dashboard::measure();
     }
     if is_selected("move") {
         volume_move::measure(runs);

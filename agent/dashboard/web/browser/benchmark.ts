@@ -1,0 +1,110 @@
+// Measures the dashboard. Usage: benchmark.ts logs LINES, or benchmark.ts overview TASKS.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { createToken, ctl, deploy } from "./cluster.ts";
+import { Dashboard, launchBrowser } from "./dashboard.ts";
+
+const RUNS = 5;
+const SERVICES_PER_STACK = 10;
+const REPLICAS = 20;
+const SETUP_TIMEOUT_MS = 300_000;
+
+function report(name: string, value: number, target = "") {
+  console.log(`dashboard: ${name.padEnd(52)} ${value.toFixed(2).padStart(8)}  ${target}`);
+}
+
+async function medianSeconds(work: (run: number) => Promise<unknown>): Promise<number> {
+  const times = [];
+  for (let run = 1; run <= RUNS; run++) {
+    const start = performance.now();
+    await work(run);
+    times.push((performance.now() - start) / 1000);
+  }
+  return times.sort((a, b) => a - b)[Math.floor(RUNS / 2)] ?? Number.NaN;
+}
+
+/** Waits for text in an element. Unlike a locator, it checks on every frame. */
+function rendered({ page }: Dashboard, selector: string, text: string) {
+  return page.waitForFunction(
+    (wanted) => document.querySelector(wanted.selector)?.textContent.includes(wanted.text),
+    { selector, text },
+    { timeout: SETUP_TIMEOUT_MS },
+  );
+}
+
+async function measureLogs(ui: Dashboard, lines: number) {
+  const script = `until [ -e /go ]; do sleep 0.1; done; seq ${lines} | sed 's,^,GET /api/orders?page=1 status=200 duration=12ms request=,'; exec sleep 3600`;
+  const writer = {
+    image: "busybox",
+    init: true,
+    command: ["sh", "-c", script],
+    logging: { options: { "max-size": "1g" } },
+  };
+  await deploy("logs", JSON.stringify({ services: { writer } }));
+  await ui.visit("/services/logs_writer/logs?range=all");
+
+  const devtools = await ui.page.context().newCDPSession(ui.page);
+  const heap = async () => {
+    await devtools.send("HeapProfiler.collectGarbage");
+    const { usedSize, backingStorageSize } = await devtools.send("Runtime.getHeapUsage");
+    return (usedSize + backingStorageSize) / 1e6;
+  };
+  const samples = [await heap()];
+  report("live heap before following logs, MB", Math.max(...samples));
+
+  const start = performance.now();
+  await ctl("exec", "logs_writer.1", "touch", "/go");
+  const finished = rendered(ui, ".footnote", `${lines.toLocaleString("en")} lines`);
+  while (!(await Promise.race([finished, sleep(1000)]))) samples.push(await heap());
+  report(`following ${lines} log lines, s`, (performance.now() - start) / 1000);
+  report("peak live heap while following, MB", Math.max(...samples, await heap()), "bounded");
+  await ctl("stack", "rm", "logs");
+}
+
+async function measureOverview(ui: Dashboard, tasks: number) {
+  const service = {
+    image: "busybox",
+    deploy: { replicas: REPLICAS, placement: { constraints: ["node.role==worker"] } },
+  };
+  const services = Object.fromEntries(
+    Array.from({ length: SERVICES_PER_STACK }, (_, index) => [`web${index}`, service]),
+  );
+  for (let stack = 0; stack < tasks / REPLICAS / SERVICES_PER_STACK; stack++) {
+    await deploy(`s${stack}`, JSON.stringify({ services }), "--detach", "--resolve-image", "never");
+  }
+  const running = (count: number) =>
+    rendered(ui, ".tiles", `Tasks${count.toLocaleString("en")}All healthy`);
+  await running(tasks);
+
+  const devtools = await ui.page.context().newCDPSession(ui.page);
+  await devtools.send("Network.enable");
+  await devtools.send("Network.setCacheDisabled", { cacheDisabled: true });
+  const load = await medianSeconds(async () => {
+    await ui.page.reload({ waitUntil: "commit" });
+    await running(tasks);
+  });
+  const bytes = await ui.page.evaluate(() =>
+    performance
+      .getEntries()
+      .filter((entry) => entry instanceof PerformanceResourceTiming)
+      .filter(({ name }) => !name.includes("/api/"))
+      .reduce((sum, { transferSize }) => sum + transferSize, 0),
+  );
+  const change = await medianSeconds(async (run) => {
+    await ctl("service", "scale", "--detach", `s0_web0=${REPLICAS + run}`);
+    await running(tasks + run);
+  });
+  report("first load, kB", bytes / 1000, "<= 250");
+  report(`overview with ${tasks} tasks, empty cache, s`, load, "<= 2");
+  report("ctl service scale -> new task shown as running, s", change, "<= 1");
+}
+
+const [part, size] = process.argv.slice(2);
+const browser = await launchBrowser();
+try {
+  const ui = await Dashboard.open(browser);
+  await ui.logIn(await createToken(`bench-${part}`, "admin"));
+  await (part === "logs" ? measureLogs : measureOverview)(ui, Number(size));
+} finally {
+  await browser.close();
+}

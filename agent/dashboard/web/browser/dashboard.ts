@@ -1,0 +1,117 @@
+import assert from "node:assert/strict";
+import { AxeBuilder } from "@axe-core/playwright";
+import { type Browser, chromium, type Page } from "playwright-core";
+import { setting } from "./cluster.ts";
+
+const TIMEOUT_MS = 60_000;
+
+export function launchBrowser(): Promise<Browser> {
+  return chromium.launch({
+    executablePath: setting("TEST_CHROMIUM"),
+    args: ["--ignore-certificate-errors", "--font-render-hinting=none"],
+  });
+}
+
+/** A browser tab with its own cookies. Elements are selected by role and label, as a user would. */
+export class Dashboard {
+  readonly page: Page;
+  /** Uncaught exceptions and violations of the content security policy. */
+  readonly errors: string[] = [];
+
+  static async open(browser: Browser, url = setting("TEST_URL")): Promise<Dashboard> {
+    const context = await browser.newContext({
+      viewport: { width: 1360, height: 850 },
+      reducedMotion: "reduce",
+    });
+    context.setDefaultTimeout(TIMEOUT_MS);
+    const dashboard = new Dashboard(await context.newPage());
+    await dashboard.page.goto(url);
+    return dashboard;
+  }
+
+  constructor(page: Page) {
+    this.page = page;
+    page.on("pageerror", (error) => this.errors.push(error.stack ?? error.message));
+    page.on("console", (message) => {
+      if (message.text().includes("Content Security Policy")) this.errors.push(message.text());
+    });
+  }
+
+  get dialog() {
+    return this.page.getByRole("dialog");
+  }
+
+  card(name: string | RegExp) {
+    return this.page.getByRole("region", { name, exact: true });
+  }
+
+  row(text: string) {
+    return this.page.getByRole("row").filter({ hasText: text });
+  }
+
+  button(name: string) {
+    return this.page.getByRole("button", { name, exact: true });
+  }
+
+  link(name: string) {
+    return this.page.getByRole("link", { name, exact: true });
+  }
+
+  field(label: string) {
+    return this.page.getByLabel(label, { exact: true });
+  }
+
+  /** Waits until `text` is visible. */
+  async sees(text: string | RegExp, scope = this.page.locator("body")) {
+    await scope.getByText(text).filter({ visible: true }).first().waitFor();
+  }
+
+  async logIn(token: string) {
+    await this.field("API token").fill(token);
+    await this.button("Log in").click();
+    await this.sees(/^Live$/);
+  }
+
+  /** Navigates within the application, and waits until the view has loaded. */
+  async visit(path: string) {
+    await this.page.evaluate((url) => history.pushState(null, "", url), path);
+    await this.loaded();
+  }
+
+  async loaded() {
+    await this.page.locator(".skeleton").first().waitFor({ state: "detached" });
+  }
+
+  /** Submits the open dialog, and waits until it has closed. */
+  async confirm(name: string) {
+    const submit = this.dialog.getByRole("button", { name, exact: true });
+    await submit.click();
+    await submit.waitFor({ state: "detached" });
+  }
+
+  /** Replaces the text in the compose editor. */
+  async edit(text: string) {
+    await this.page.getByRole("textbox", { name: "compose.yaml" }).press("Control+a");
+    await this.page.keyboard.insertText(text);
+  }
+
+  /** Fails if axe finds a serious or critical accessibility violation. */
+  async audit() {
+    await this.loaded();
+    const { violations } = await new AxeBuilder({ page: this.page })
+      .setLegacyMode()
+      .options({ resultTypes: ["violations"], preload: false })
+      .analyze();
+    const serious = violations.filter(
+      ({ impact }) => impact === "serious" || impact === "critical",
+    );
+    assert.deepEqual(
+      serious.flatMap(({ id, nodes }) =>
+        nodes.map(
+          ({ html, failureSummary }) => `${this.page.url()} ${id}: ${html} ${failureSummary}`,
+        ),
+      ),
+      [],
+    );
+  }
+}

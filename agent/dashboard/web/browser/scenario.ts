@@ -1,0 +1,46 @@
+// The end-to-end test. Each step builds on the cluster state that the previous steps have left.
+
+import assert from "node:assert/strict";
+import { createToken, setting } from "./cluster.ts";
+import { Dashboard, launchBrowser } from "./dashboard.ts";
+import { startRelay } from "./relay.ts";
+import * as access from "./steps/access.ts";
+import * as infrastructure from "./steps/infrastructure.ts";
+import * as workloads from "./steps/workloads.ts";
+
+const relay = await startRelay(new URL(setting("TEST_URL")));
+const browser = await launchBrowser();
+const ui = await Dashboard.open(browser, relay.url);
+const adminToken = await createToken("admin", "admin");
+
+const steps: Record<string, (ui: Dashboard) => Promise<void>> = {
+  "log in": () => access.logIn(ui, adminToken),
+  "deploy from the editor": workloads.deployFromEditor,
+  "scale a service": workloads.scale,
+  "read logs": workloads.readLogs,
+  "use the terminal": workloads.useTerminal,
+  "break a stack from the CLI and roll it back": workloads.breakAndRollBack,
+  "restart a service": workloads.restart,
+  "back up and move a volume": infrastructure.backUpAndMove,
+  "list resources": infrastructure.listResources,
+  "drain a node": infrastructure.drain,
+  "lose the connection": () => infrastructure.loseConnection(ui, relay),
+  "watch a node fail": infrastructure.watchNodeFail,
+  "check a viewer's limits": access.viewerLimits,
+  "check a deployer's limits": access.deployerLimits,
+  "use a login link": access.useLoginLink,
+};
+
+try {
+  for (const [name, step] of Object.entries(steps)) {
+    console.time(name);
+    await step(ui);
+    assert.deepEqual(ui.errors, []);
+    console.timeEnd(name);
+  }
+} catch (error) {
+  console.error(ui.page.url(), ui.errors, await ui.page.locator("body").ariaSnapshot());
+  throw error;
+} finally {
+  await browser.close();
+}
