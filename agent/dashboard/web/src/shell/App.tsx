@@ -43,7 +43,7 @@ function Shell() {
       <a class="skip-link visually-hidden" href="#content">
         Skip to content
       </a>
-      <Sidebar open={menuOpen} />
+      <Sidebar open={menuOpen} onNavigate={() => setMenuOpen(false)} />
       <Topbar menuOpen={menuOpen} onToggleMenu={() => setMenuOpen(!menuOpen)} />
       <main id="content" class="column" ref={main} tabIndex={-1} data-stale={Boolean(lost)}>
         {loaded && identity.data ? (

@@ -4,7 +4,7 @@ import { alertStatus, byUrgency } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { navigationSections } from "./navigation";
 
-export function Sidebar({ open }: { open: boolean }) {
+export function Sidebar({ open, onNavigate }: { open: boolean; onNavigate: () => void }) {
   const [path] = useLocation();
   const section = `/${path.split("/")[1]}`;
   return (
@@ -19,6 +19,7 @@ export function Sidebar({ open }: { open: boolean }) {
                 key={href}
                 class="nav-link"
                 href={href}
+                onClick={onNavigate}
                 aria-current={href === section && "page"}
               >
                 <Icon />

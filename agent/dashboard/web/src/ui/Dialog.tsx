@@ -101,9 +101,7 @@ export function FormDialog({
         {children}
         {error && <Notice tone="bad">{error}</Notice>}
         <footer>
-          <Button disabled={busy} onClick={closeDialog}>
-            Cancel
-          </Button>
+          <Button onClick={closeDialog}>{busy ? "Close" : "Cancel"}</Button>
           <Button
             type="submit"
             variant={destructive ? "danger" : "primary"}
