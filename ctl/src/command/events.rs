@@ -55,7 +55,8 @@ const REORDER_WINDOW: Duration = Duration::from_millis(150);
 #[command(
     after_help = "Filters: type=TYPE (container, volume, image, node, service, task, network, stack, \
          secret, config, login,\n\
-         cluster, token, api), event=EVENT (create, update, remove; for api exec, call, denied;\n\
+         cluster, token, api, alert, notifier), event=EVENT (create, update, remove; for alerts\n\
+         raise, resolve; for api exec, call, denied;\n\
          for tasks create, start, die, destroy, \
          health_status; for\n\
          containers, volumes and images as in Docker), container=, volume=, image=, service=, \

@@ -1,7 +1,6 @@
 //! Builds the runtime's create request from a container spec and an image configuration.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 

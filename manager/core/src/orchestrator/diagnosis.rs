@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::api::time::{abs_diff, std_duration, system_time};
 use shoal_proto::v1::{Health, TaskState};
 
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, decide, is_done};
@@ -80,7 +80,10 @@ impl<'a> Diagnosis<'a> {
             [last, previous].iter().any(|task| task.status.health() == Health::Unhealthy);
         // `failures` restarts from one after a run of ten seconds, so it misses slow loops.
         let failed = terminated.iter().filter(|task| task.state() == TaskState::Failed).count();
-        if failed.max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize {
+        // A long restart delay is a common way to repeat a command that succeeds.
+        let is_periodic = previous.status.error.is_empty()
+            && policy.delay.is_some_and(|delay| std_duration(&delay) >= STABLE_PERIOD);
+        if !is_periodic && failed.max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize {
             self.crash_loop.get_or_insert(exit_reason(previous));
         }
     }

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use rustix::io::Errno;
@@ -12,6 +12,7 @@ use rustix::net::sockopt;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use shoal_proto::spec::log::{Address, Scheme};
+use shoal_runtime::unacknowledged_bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket, UnixDatagram, UnixStream, lookup_host};
 use tokio::time::{interval, timeout};
@@ -23,6 +24,9 @@ use super::collector::{Batch, ShipError};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a collector may accept nothing before the connection is replaced.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a new connection must last before its lines count as delivered. A proxy without a
+/// backend accepts data and then resets, and a closed UDP port is reported a round trip later.
+const PROBATION_PERIOD: Duration = Duration::from_secs(1);
 /// UDP has no flow control, so a backlog is paced to fit the default receive buffer.
 const DATAGRAMS_PER_MILLISECOND: usize = 100;
 /// Maximum length of an acknowledgment in bytes.
@@ -41,11 +45,18 @@ pub(super) struct Socket {
     address: Address,
     tls: Option<TlsConnector>,
     connection: Option<Connection>,
+    /// The end of the connection's [`PROBATION_PERIOD`].
+    trusted_from: Instant,
 }
 
 impl Socket {
     pub(super) fn new(address: Address, tls: Option<ClientConfig>) -> Self {
-        Self { address, tls: tls.map(|config| Arc::new(config).into()), connection: None }
+        Self {
+            address,
+            tls: tls.map(|config| Arc::new(config).into()),
+            connection: None,
+            trusted_from: Instant::now(),
+        }
     }
 
     /// Sends a batch. After an error, the caller must [`Self::disconnect`].
@@ -56,12 +67,16 @@ impl Socket {
     /// Returns the number of bytes that the peer's TCP stack has not acknowledged. A successful
     /// write alone proves nothing, because the peer may have vanished.
     pub(super) fn unconfirmed_bytes(&self) -> Result<usize, ShipError> {
+        let bytes = self.queued_bytes().map_err(|source| self.error(source))?;
+        Ok(if Instant::now() < self.trusted_from { usize::MAX } else { bytes })
+    }
+
+    fn queued_bytes(&self) -> io::Result<usize> {
+        if let Some(Connection::Udp(socket)) = &self.connection {
+            return socket.take_error()?.map_or(Ok(0), Err);
+        }
         let Some(stream) = self.tcp_stream() else { return Ok(0) };
-        let bytes = match stream.take_error() {
-            Ok(None) => shoal_runtime::unacknowledged_bytes(stream.as_fd()),
-            Ok(Some(error)) | Err(error) => Err(error),
-        };
-        bytes.map_err(|source| self.error(source))
+        stream.take_error()?.map_or_else(|| unacknowledged_bytes(stream.as_fd()), Err)
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -87,7 +102,11 @@ impl Socket {
     async fn try_send(&mut self, batch: &Batch) -> io::Result<()> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => timeout(CONNECT_TIMEOUT, self.connect()).await??,
+            None => {
+                let connection = timeout(CONNECT_TIMEOUT, self.connect()).await??;
+                self.trusted_from = Instant::now() + PROBATION_PERIOD;
+                connection
+            }
         };
         timeout(SEND_TIMEOUT, self.connection.insert(connection).send(batch)).await?
     }
@@ -144,8 +163,7 @@ impl Connection {
                     }
                     pace.tick().await;
                 }
-                // A nearby host has reported a closed port by now.
-                socket.take_error()?.map_or(Ok(()), Err)
+                Ok(())
             }
         }
     }
