@@ -331,7 +331,7 @@ impl Volumes {
             services: users.filter(|user| !user.former).map(|user| user.service).collect(),
             copy_id: identity.copy_id,
             is_stale: identity.stale,
-            labels: self.labels(name),
+            labels: self.labels(&name),
             options: self.recorded(&name).unwrap_or_default().options,
             // Not every filesystem records the creation time.
             created: metadata

@@ -9,6 +9,7 @@ use super::{Denied, Policy};
 
 /// Message names, each with its allowed fields.
 pub(super) const ALLOWED: &[(&str, &str)] = &[
+    ("AddressPair", "address address6"),
     ("Affinity", "service topology anti preferred"),
     ("BackupDump", "service command user"),
     ("BackupPolicy", "repository schedule time_zone keep stop dump timeout"),
@@ -21,8 +22,9 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "BuildSpec",
         "context additional_contexts dockerfile dockerfile_name ignore target args labels tags \
          platforms secrets no_cache no_cache_filter pull network extra_hosts cache_from cache_to \
-         source_date_epoch shm_size_bytes ulimits registry_auths output check",
+         source_date_epoch shm_size_bytes ulimits registry_auths output check ssh",
     ),
+    ("BuildSsh", "id"),
     ("ClientFile", "descriptor device inode path"),
     (
         "ContainerLimits",
@@ -62,7 +64,6 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "name labels subnet gateway mtu ip_range aux_addresses internal attachable enable_ipv6 \
          subnet6 pairs",
     ),
-    ("AddressPair", "address address6"),
     ("PayloadReference", "kind payload_id name target uid gid mode env writable"),
     ("Placement", "constraints spread max_replicas_per_node strategy affinities platforms"),
     ("Platform", "architecture os variant"),
