@@ -120,7 +120,7 @@ fn check_sharing(agent: &Agent, curl: Curl<'_>) {
 }
 
 fn check_example(agent: &Agent, curl: Curl<'_>) {
-    agent.must(&["stack", "deploy", "-f", example("https").to_str().unwrap()]);
+    agent.must(&["stack", "deploy", "-f", example("https/compose.yml").to_str().unwrap()]);
     curl.expect("https://shop.localhost", "web serves / to");
     let response = curl.expect("https://shop.localhost/api/orders", "api serves /orders to");
     assert!(response.contains("cache-control: no-store"), "{response}");
