@@ -42,7 +42,10 @@ impl ClusterView {
                 Change::Volume(object) => (Kind::Volume, &object.id),
                 Change::RemoveVolume(id) => (Kind::Volume, id),
                 Change::RemovePeer(id) => (Kind::Peer, id),
-                Change::IngressSettings(_) | Change::Certificate(_) | Change::RemoveCertificate(_) | Change::VolumeSteps(_) => continue,
+                Change::IngressSettings(_)
+                | Change::Certificate(_)
+                | Change::RemoveCertificate(_)
+                | Change::VolumeSteps(_) => continue,
                 Change::RemoveNetwork(id) => (Kind::Network, id),
                 Change::RemoveFrontend(id) => (Kind::Frontend, id),
                 Change::RemoveEndpoint(id) => (Kind::Endpoint, id),
