@@ -62,7 +62,7 @@ pub(super) fn check_restart(manager: &Agent) {
     let (task, pid, _) =
         manager.running("app").into_iter().find(|one| one.2 == "app_web.1").unwrap();
     expect(manager, "container_last_seen", &task, 1.0);
-    manager.host.run("kill", &["-9", &pid.to_string()]);
+    let _ = manager.host.run("kill", &["-9", &pid.to_string()]);
     expect(manager, "shoal_service_restarts_total", "app_web", 1.0);
     expect_absent(manager, &task);
 }

@@ -50,9 +50,11 @@ pub(super) fn check_listings(manager: &Agent, token: &str) {
     for (node, expected) in [("", &["m1"][..]), ("w2", &["w2"]), ("*", &NODES)] {
         until(
             "the selected nodes respond",
-            || list(manager, token, node),
+            || list(manager, token, node).ok(),
             |listed| {
-                listed.as_ref().is_ok_and(|(nodes, errors)| nodes == expected && errors.is_empty())
+                listed
+                    .as_ref()
+                    .is_some_and(|(nodes, errors)| nodes == expected && errors.is_empty())
             },
         );
     }
