@@ -96,7 +96,7 @@ impl Rsyslog {
         let (program, file) = (format!("{path}/rsyslogd"), format!("{path}/conf"));
         fs::write(&file, config).unwrap();
         // A copy is not confined by the distribution's AppArmor profile.
-        host.run("cp", &["/usr/sbin/rsyslogd", &program]);
+        let _ = host.run("cp", &["/usr/sbin/rsyslogd", &program]);
         let process = host.start(&program, &["-n", "-iNONE", "-f", &file]);
         until("rsyslog listens", || host.run("ss", &["-Hltn"]), |ports| ports.contains(":5514 "));
         Self { _process: process, dir }
