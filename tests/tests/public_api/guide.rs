@@ -13,9 +13,10 @@ pub(crate) struct Shell<'a> {
 
 impl<'a> Shell<'a> {
     pub(crate) fn new(agent: &'a Agent) -> Self {
-        agent.file("ca.pem", &agent.must(&["cluster", "ca"]));
+        let _ = agent.file("ca.pem", &agent.must(&["cluster", "ca"]));
         for name in ["client.py", "compose.yml"] {
-            agent.file(name, &fs::read_to_string(example("python-client").join(name)).unwrap());
+            let _ =
+                agent.file(name, &fs::read_to_string(example("python-client").join(name)).unwrap());
         }
         Self {
             agent,
@@ -92,7 +93,7 @@ fn python_example_lists_watches_and_deploys() {
     agent.must(&["token", "revoke", "clock"]);
     assert_eq!(watch.wait().unwrap().code(), Some(1));
 
-    agent.file("bad.yml", "services:\n  web:\n    image: busybox\n    prots: []\n");
+    let _ = agent.file("bad.yml", "services:\n  web:\n    image: busybox\n    prots: []\n");
     let output = shell.run(&format!(
         "SHOAL_HOST=unix:///run/shoal/shoal.sock\n! python3 client.py list shop\n\
          ! python3 client.py deploy bad.yml bad\n{LIST_BY_REFLECTION}"
