@@ -15,11 +15,25 @@ use crate::Random;
 use crate::random_message::{Call, Dictionary, Schema};
 
 /// Services exposed to other nodes on the cluster port.
-pub const CLUSTER_SERVICES: [&str; 6] =
-    ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer"];
+pub const CLUSTER_SERVICES: [&str; 7] =
+    ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer", "Audit"];
 /// Services exposed to users on the node's local socket.
-pub const LOCAL_SERVICES: [&str; 6] =
-    ["Control", "Containers", "Images", "Builds", "Volumes", "Lock"];
+pub const LOCAL_SERVICES: [&str; 14] = [
+    "Alerts",
+    "Builds",
+    "Configs",
+    "Containers",
+    "Control",
+    "Images",
+    "Ingress",
+    "Lock",
+    "Projects",
+    "Secrets",
+    "Stacks",
+    "Stats",
+    "Tokens",
+    "Volumes",
+];
 
 /// Number of concurrent calls.
 const CONCURRENCY: usize = 16;
