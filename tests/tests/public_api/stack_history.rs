@@ -29,7 +29,7 @@ fn stack_is_planned_recorded_and_rolled_back() {
     };
     let revisions = || agent.must(&["stack", "history", "-q", "shop"]).replace('\n', " ");
     let key = || agent.must(&["exec", "shop_web.1", "cat", "/run/secrets/key"]);
-    agent.file("key", "old-value");
+    let _ = agent.file("key", "old-value");
     assert_has(&run(2, "plan --exit-code", FIRST).stdout, &["+ service shop_web", "new stack"]);
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
     run(0, "deploy --expected-revision 0", FIRST);
@@ -37,7 +37,7 @@ fn stack_is_planned_recorded_and_rolled_back() {
     assert_eq!(run(0, "plan --exit-code", FIRST).stdout, "No changes to shop at revision 1.\n");
     agent.expect_exit(1, &["stack", "rollback", "shop"]);
 
-    agent.file("key", "new-value");
+    let _ = agent.file("key", "new-value");
     let second = FIRST
         .replace("  cache:", "#")
         .replace("deploy: {replicas: 1", "environment: {MODE: env-value}, deploy: {replicas: 2");
@@ -62,7 +62,7 @@ fn stack_is_planned_recorded_and_rolled_back() {
     let failed = run(1, "deploy --rollback-on-failure", &second.replace("sleep 1000", "/missing"));
     assert_has(&failed.stderr, &["was rolled back to revision 3"]);
     assert_eq!(key(), "old-value");
-    agent.file("key", "old-value");
+    let _ = agent.file("key", "old-value");
     run(0, "plan --exit-code", FIRST);
     agent.must(&["stack", "rm", "shop"]);
     assert_eq!(agent.must(&["secret", "ls", "-q"]), "");

@@ -118,7 +118,7 @@ fn project_from_a_laptop_keeps_its_data_and_can_be_edited() {
     // A directory on a node stays in use when a laptop takes over.
     let admin = manager.create_token("admin", &["--role", "admin"]);
     laptop.set_env("SHOAL_TOKEN", &admin);
-    manager.file("conf", "");
+    let _ = manager.file("conf", "");
     manager.must(&[
         "stack",
         "deploy",
@@ -128,7 +128,7 @@ fn project_from_a_laptop_keeps_its_data_and_can_be_edited() {
         &manager.file("app.yml", &SMALL.replace("./data", "./db")),
         "app",
     ]);
-    manager.file("db/file", "on the node");
+    let _ = manager.file("db/file", "on the node");
     manager.with_api_client(&admin, async |mut client| unedited_source(&mut client, "app").await);
     let file = laptop.file("two/app.yml", &SMALL.replace("./data", "./db"));
     laptop.file("two/db/file", "on the laptop");
