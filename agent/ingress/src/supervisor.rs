@@ -96,7 +96,7 @@ struct Supervisor {
     next_check: Option<Instant>,
 }
 
-/// What the current process has received from this agent.
+/// The state that the current process has received from this agent.
 #[derive(Default)]
 struct SentState {
     has_config: bool,

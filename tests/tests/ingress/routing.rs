@@ -16,7 +16,7 @@ services:
     x-shoal-ingress:
       - shop.lan:8000
       - {host: shop.lan, path: /admin, port: 9000, basic_auth: users, access_log: true}
-      - {host: shop.lan, path: /office, port: 9000, allow: 192.0.2.0/24}
+      - {host: shop.lan, path: /office, port: 9000, allow: 203.0.113.0/24}
       - {host: shop.lan, path: /slow, port: 9000, response_timeout: 1ms}
       - {host: shop.lan, path: /cart, port: 9000, sticky_cookie: task, max_body: 4}
       - {host: www.shop.lan, redirect: 'https://shop.lan', redirect_status: 302}
@@ -67,13 +67,13 @@ fn routes_follow_the_compose_file_and_the_settings() {
 fn check_options(curl: Curl<'_>) {
     let client = format!("x-forwarded-for: {}\r", curl.from.address());
     for (args, expected) in [
-        ("-H X-Forwarded-For:192.0.2.1 https://shop.lan/", client.as_str()),
+        ("-H X-Forwarded-For:203.0.113.1 https://shop.lan/", client.as_str()),
         ("http://shop.lan/a?b", "Location: https://shop.lan/a?b"),
         ("http://plain.example.com/", "port 8000: get / "),
         ("http://unknown.lan/", "HTTP/1.1 404"),
         ("https://shop.lan/admin", "HTTP/2 401"),
         ("-u ann:secret https://shop.lan/admin", "port 9000: get /admin "),
-        ("-H X-Forwarded-For:192.0.2.1 https://shop.lan/office", "HTTP/2 403"),
+        ("-H X-Forwarded-For:203.0.113.1 https://shop.lan/office", "HTTP/2 403"),
         ("https://shop.lan/slow", "HTTP/2 504"),
         ("https://shop.lan/cart", "set-cookie: task="),
         ("--http1.1 -d 12345 https://shop.lan/cart", "HTTP/1.1 413"),
@@ -132,7 +132,7 @@ fn check_settings(agent: &Agent, curl: Curl<'_>) {
     }
     let balancer = curl.from.address();
     agent.must(&["ingress", "update", "--https-port=8443", "--trusted-proxy-add", balancer]);
-    curl.expect("-H X-Forwarded-For:192.0.2.1 https://shop.lan:8443/office", "HTTP/2 200");
+    curl.expect("-H X-Forwarded-For:203.0.113.1 https://shop.lan:8443/office", "HTTP/2 200");
     curl.expect("http://shop.lan/", "Location: https://shop.lan:8443/");
     curl.expect("https://shop.lan/", "Failed to connect");
 }
