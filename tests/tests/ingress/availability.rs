@@ -7,11 +7,11 @@ use shoal_tests::{Agent, TestCluster, serial_guard, until};
 
 use super::{Curl, cannot_run, deploy, internal_ca};
 
-/// `web` has two replicas. `api` has one, and is on an internal network.
+/// `web` has two replicas. `api` has one, and its first network is internal.
 fn stack(version: u32) -> String {
     let order = ["start-first", "stop-first"][version as usize % 2];
     format!(
-        "networks: {{private: {{internal: true}}}}
+        "networks: {{backend: {{internal: true}}}}
 services:
   web:
     <<: *app
@@ -21,7 +21,7 @@ services:
   api:
     <<: *app
     environment: [VERSION={version}]
-    networks: [private]
+    networks: [backend, default]
     deploy: {{update_config: {{monitor: 1ms}}}}
     x-shoal-ingress: {{host: shop.lan, path: /api, port: 9000, hold_timeout: 80s}}
   chat:

@@ -47,7 +47,7 @@ pub enum RouteProblem {
     OtherCertificate(String),
     /// The proxies cannot reach the service's tasks.
     #[error(
-        "the service needs a cluster network; network_mode, macvlan and ipvlan cannot be routed"
+        "the service needs a network that is not internal, macvlan or ipvlan, and no network_mode"
     )]
     NoNetwork,
     /// The named secret does not exist.
@@ -148,7 +148,9 @@ fn check_ports(store: &Store, written: &[&Service]) -> Result<(), DeployError> {
 fn check_route(store: &Store, service: &Service, route: &HttpRoute) -> Result<(), RouteProblem> {
     let attached = service.spec.task.iter().flat_map(|task| &task.networks);
     let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
-    if route.target_port().is_some() && !networks.any(|network| network.spec.lan.is_none()) {
+    if route.target_port().is_some()
+        && !networks.any(|network| !network.spec.internal && network.spec.lan.is_none())
+    {
         return Err(RouteProblem::NoNetwork);
     }
     for used in route.secrets() {

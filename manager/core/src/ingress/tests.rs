@@ -96,6 +96,13 @@ fn routes_and_published_ports_exclude_each_other() {
 }
 
 #[test]
+fn service_on_only_an_internal_network_cannot_be_routed() {
+    let mut spec = stack("shop", &[("web", "x.org", "/")]);
+    spec.networks[0].spec.as_mut().unwrap().internal = true;
+    assert_rejected(&mut cluster(), spec, "needs a network that is not internal");
+}
+
+#[test]
 fn routes_of_a_host_must_agree_on_the_certificate() {
     let mut spec = stack("shop", &[("web", "x.org", "/"), ("api", "x.org", "/api")]);
     declared(&mut spec, "api").routes[0].set_tls(RouteTls::Internal);

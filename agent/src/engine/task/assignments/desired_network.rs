@@ -125,7 +125,7 @@ impl Assigned {
 
     /// Returns the network that published ports forward to: the first with the highest gateway
     /// priority that is neither internal nor a LAN.
-    fn default_network(
+    pub(super) fn default_network(
         &self,
         allocated: &[NetworkAttachment],
         attached: &[NetworkAttachmentSpec],

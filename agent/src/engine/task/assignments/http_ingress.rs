@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_proto::v1::{
-    Endpoint, HttpRoute, NetworkAttachment, ProxyEndpoints, ProxyRoutes, ProxyUpdate,
-    ServiceFrontend,
+    Endpoint, HttpRoute, ProxyEndpoints, ProxyRoutes, ProxyUpdate, ServiceFrontend,
 };
 
 use super::Assigned;
@@ -62,15 +61,14 @@ impl Assigned {
         self.frontends.get(id).filter(|service| !service.routes.is_empty())
     }
 
-    /// Returns each task of a routed service, with its first address that nodes can reach.
+    /// Returns each task of a routed service, with the address that published ports use. Replies
+    /// from its other addresses have no route to other nodes.
     fn routed_endpoints(&self) -> impl Iterator<Item = (&ServiceFrontend, &Endpoint, Ipv4Addr)> {
         self.endpoints.values().filter_map(|endpoint| {
             let service = self.routed_service(&endpoint.service_id)?;
-            let is_reachable = |attachment: &&NetworkAttachment| {
-                let network = self.networks.get(&attachment.network_id);
-                network.and_then(|one| one.spec.as_ref()).is_some_and(|spec| spec.lan.is_none())
-            };
-            let attachment = endpoint.networks.iter().find(is_reachable)?;
+            let network = self.default_network(&endpoint.networks, &service.networks);
+            let network = network.filter(|id| self.networks.contains_key(id))?;
+            let attachment = endpoint.networks.iter().find(|one| one.network_id == network)?;
             Some((service, endpoint, address(&attachment.address)?))
         })
     }
