@@ -124,7 +124,8 @@ impl Scan<'_> {
             let unknown =
                 [NodeDown, ManagerUnreachable, DiskNearlyFull, LogShippingFailed, IngressFailed];
             unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
-            if status.state() == NodeState::Down {
+            // A joining node is down and has no description until its first session.
+            if status.state() == NodeState::Down && node.description.resources.is_some() {
                 let name = node.shell_safe_name();
                 let (text, demote) = match node.raft_id {
                     Some(_) => ("(a manager) is down", format!("`ctl node demote {name}` and ")),

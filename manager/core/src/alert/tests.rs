@@ -77,6 +77,15 @@ fn undelivered_alert_survives_its_recovery_and_a_leader_change() {
 }
 
 #[test]
+fn joining_node_is_not_reported_as_down() {
+    let (mut fixture, mut joining) = (Fixture::new(), node(1));
+    joining.status.set_state(NodeState::Down);
+    joining.description = Default::default();
+    fixture.cluster.put(joining);
+    assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
 fn flapping_sends_few_messages_and_a_final_recovery() {
     for period in [2, 100, 1000] {
         let mut fixture = Fixture::new();
