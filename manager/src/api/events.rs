@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use shoal_core::store::Store;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
 use tokio_stream::Stream;
@@ -30,7 +31,7 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: boo
         };
         let mut quorum_lost = Box::pin(quorum_lost(&raft));
         loop {
-            let (index, entries) = entries_after(&raft, last)?;
+            let (index, entries) = entries_after(&raft.store(), last)?;
             for entry in entries {
                 last = entry.number;
                 if is_wanted(&entry) {
@@ -54,10 +55,9 @@ pub(super) fn stream(raft: Raft, request: WatchHistoryRequest, allows_stale: boo
     })
 }
 
-/// Returns the current Raft index and the entries after number `last`. Fails if some of them have
+/// Returns the store's Raft index and the entries after number `last`. Fails if some of them have
 /// expired, unless `last` is 0.
-fn entries_after(raft: &Raft, last: u64) -> Result<(u64, Vec<Arc<HistoryEntry>>), Status> {
-    let store = raft.store();
+fn entries_after(store: &Store, last: u64) -> Result<(u64, Vec<Arc<HistoryEntry>>), Status> {
     let entries = store.history(last);
     let expired = entries.last().map_or(0, |newest| newest.number - last) - entries.len() as u64;
     if last > 0 && expired > 0 {
@@ -66,4 +66,19 @@ fn entries_after(raft: &Raft, last: u64) -> Result<(u64, Vec<Arc<HistoryEntry>>)
         )));
     }
     Ok((store.version(), entries))
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::StoreSnapshot;
+
+    use super::*;
+
+    #[test]
+    fn resuming_across_expired_entries_fails() {
+        let history = [1, 4, 5].map(|number| HistoryEntry { number, ..Default::default() }).into();
+        let store = Store::restore(StoreSnapshot { history, ..Default::default() }).unwrap();
+        let count = |last| entries_after(&store, last).ok().map(|(_, entries)| entries.len());
+        assert_eq!([0, 1, 2, 3, 5, 9].map(count), [Some(3), None, None, Some(2), Some(0), Some(0)]);
+    }
 }
