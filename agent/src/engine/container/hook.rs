@@ -28,7 +28,10 @@ pub(crate) async fn run(
     hooks: &[Hook],
     limit: Option<Duration>,
 ) -> Result<(), String> {
-    for hook in hooks {
+    for (number, hook) in (1..).zip(hooks) {
+        // Viewers can read task errors, and the arguments may contain credentials.
+        let name =
+            format!("{kind} hook {number} ({})", hook.command.first().map_or("", String::as_str));
         let request = ExecRequest {
             args: hook.command.clone(),
             // Ignore names without a value: hooks cannot unset the container's variables.
@@ -55,7 +58,7 @@ pub(crate) async fn run(
             // In a shared PID namespace, only the shim kills the hook when the container exits, so
             // handle a lost shim.
             Ok(None) = node.runtime.wait(id) => {
-                return Err(format!("{kind} hook {:?}: the container has exited", hook.command.join(" ")));
+                return Err(format!("{name}: the container has exited"));
             }
         };
         let reason = match result {
@@ -64,7 +67,7 @@ pub(crate) async fn run(
             Ok(Ok(result)) => failure(result.exit_code, &node.payloads.redact(id, &result.output)),
             Ok(Err(error)) => error.to_string(),
         };
-        return Err(format!("{kind} hook {:?}: {reason}", hook.command.join(" ")));
+        return Err(format!("{name}: {reason}"));
     }
     Ok(())
 }

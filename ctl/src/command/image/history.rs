@@ -96,6 +96,10 @@ fn rows(details: &InspectImageResponse, form: DisplayOptions) -> anyhow::Result<
 
 /// Returns the history, oldest first. Metadata-only steps have no layer.
 fn steps(details: &InspectImageResponse) -> anyhow::Result<Vec<Step>> {
+    anyhow::ensure!(
+        !details.config.is_empty(),
+        "permission denied: an image's history needs the admin role"
+    );
     let config: Value = serde_json::from_str(&details.config)?;
     let mut sizes = details.layers.iter().map(|layer| layer.size);
     let mut steps = Vec::new();

@@ -17,7 +17,7 @@ use crate::{secrets_configs, volume_operation};
 pub enum Visibility {
     /// Everything, because the call concerns only the caller's own objects.
     Full,
-    /// What [`Policy::redact`] leaves.
+    /// The output of [`Policy::redact`].
     Redacted,
 }
 
