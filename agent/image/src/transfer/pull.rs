@@ -133,6 +133,7 @@ async fn pull_with_retries(
         let (reference, platform) = (reference.clone(), platform.clone());
         pull(Arc::clone(&store), reference, platform, credentials.clone(), Arc::clone(&tracker))
     };
+    let is_present = find_local_by_digest(&store, &reference, &platform).is_some();
     let started = Instant::now();
     let mut pulled = once().await;
     for _ in 0..MAX_RETRIES {
@@ -146,10 +147,10 @@ async fn pull_with_retries(
     {
         pulled = once().await;
     }
-    if pulled.is_ok() {
-        store.pull_metrics.durations.observe(started.elapsed().as_secs_f64());
-    } else {
+    if pulled.is_err() {
         store.pull_metrics.failures.inc();
+    } else if !is_present {
+        store.pull_metrics.durations.observe(started.elapsed().as_secs_f64());
     }
     pulled
 }

@@ -32,7 +32,7 @@ pub(crate) struct HostSample {
     pub(crate) interfaces: Vec<Interface>,
     pub(crate) read_bytes: u64,
     pub(crate) written_bytes: u64,
-    /// Size of the data directory's filesystem.
+    /// Size of the data directory's filesystem without reserved blocks, so that usage matches df(1).
     pub(crate) disk_total_bytes: u64,
     pub(crate) disk_available_bytes: u64,
 }
@@ -44,7 +44,8 @@ impl HostSample {
         let (read_bytes, written_bytes) =
             parse_disks(&read_lossy("/proc/diskstats"), |name| is_physical("block", name));
         let (disk_total_bytes, disk_available_bytes) = statvfs(data_dir).map_or((0, 0), |disk| {
-            (disk.blocks() * disk.fragment_size(), disk.blocks_available() * disk.fragment_size())
+            let usable = disk.blocks().saturating_sub(disk.blocks_free()) + disk.blocks_available();
+            (usable * disk.fragment_size(), disk.blocks_available() * disk.fragment_size())
         });
         Self {
             cpus,
