@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of unauthenticated connections.
 const MAX_PREAUTH_CONNS: usize = 256;
-/// Maximum number of requests on an unauthenticated connection.
+/// Maximum number of requests on an unauthenticated connection, in total and in progress.
 const MAX_PREAUTH_REQUESTS: usize = 256;
+const MAX_PREAUTH_IN_PROGRESS: usize = 16;
 /// Maximum number of authenticated connections, in total and per [`host_key`].
 const MAX_CONNS: usize = 2048;
 const MAX_CONNS_PER_HOST: usize = 512;
@@ -29,6 +30,8 @@ pub(super) struct Ticket {
     quota: Quota<IpAddr>,
     permit: OnceLock<Permit>,
     requests: AtomicUsize,
+    /// Has one more reference for each request in progress.
+    in_progress: Arc<()>,
     eviction: CancellationToken,
 }
 
@@ -42,9 +45,9 @@ impl Admission {
 
     /// Admits a connection, if necessary by evicting one of the busiest host.
     pub(super) fn admit(&mut self, peer: IpAddr) -> Arc<Ticket> {
-        let (permit, requests, eviction) = Default::default();
+        let (permit, requests, in_progress, eviction) = Default::default();
         let quota = self.authenticated.clone();
-        let ticket = Arc::new(Ticket { peer, quota, permit, requests, eviction });
+        let ticket = Arc::new(Ticket { peer, quota, permit, requests, in_progress, eviction });
         self.unauthenticated
             .remove_if(|other| other.upgrade().is_none_or(|other| other.is_authenticated()));
         let evicted = self.unauthenticated.add(peer, Arc::downgrade(&ticket));
@@ -70,12 +73,16 @@ impl Ticket {
         self.is_authenticated()
     }
 
-    /// Counts a request, and evicts an unauthenticated connection that has sent too many.
-    pub(super) fn count_request(&self) {
-        let count = self.requests.fetch_add(1, Ordering::Relaxed);
-        if count >= MAX_PREAUTH_REQUESTS && !self.is_authenticated() {
+    /// Counts a request as in progress until the result is dropped. Returns `None` and evicts the
+    /// connection if it is unauthenticated and has sent too many.
+    pub(super) fn begin_request(&self) -> Option<Arc<()>> {
+        let is_excess = self.requests.fetch_add(1, Ordering::Relaxed) >= MAX_PREAUTH_REQUESTS
+            || Arc::strong_count(&self.in_progress) > MAX_PREAUTH_IN_PROGRESS;
+        if is_excess && !self.is_authenticated() {
             self.eviction.cancel();
+            return None;
         }
+        Some(Arc::clone(&self.in_progress))
     }
 
     /// Waits until the connection must be closed.
@@ -99,9 +106,12 @@ mod tests {
         assert_eq!(flood.iter().filter(|ticket| is_open(ticket)).count(), MAX_PREAUTH_CONNS - 1);
         assert!(is_open(&visitor));
         for _ in 0..=MAX_PREAUTH_REQUESTS {
-            user.count_request();
-            visitor.count_request();
+            user.begin_request();
+            visitor.begin_request();
         }
         assert!(is_open(&user) && !is_open(&visitor));
+        let staller = admission.admit(other);
+        let stalled: Vec<_> = std::iter::from_fn(|| staller.begin_request()).collect();
+        assert!(stalled.len() == MAX_PREAUTH_IN_PROGRESS && !is_open(&staller));
     }
 }

@@ -1,8 +1,8 @@
 //! Sends each request of the API port to the gRPC API or to the dashboard.
 
-use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
     AUTHORIZATION, CONTENT_TYPE, HOST,
@@ -50,8 +50,7 @@ impl Dispatcher {
         mut request: Request<Incoming>,
         ticket: Arc<Ticket>,
     ) -> BoxFuture<'static, Response<Body>> {
-        ticket.count_request();
-        request.extensions_mut().insert(ticket);
+        request.extensions_mut().insert(Arc::clone(&ticket));
         let path = request.uri().path();
         let is_preflight =
             request.method() == http::Method::OPTIONS && Method::lookup(path).is_ok();
@@ -59,7 +58,12 @@ impl Dispatcher {
         let is_grpc = content_type.is_some_and(|text| text.starts_with(b"application/grpc"))
             && !path.starts_with("/api/");
         Box::pin(async move {
-            if is_preflight {
+            let Some(_in_progress) = ticket.begin_request() else {
+                return Status::resource_exhausted("too many unauthenticated calls").into_http();
+            };
+            if request.headers().len() > MAX_HEADER_COUNT {
+                Status::invalid_argument("too many headers").into_http()
+            } else if is_preflight {
                 allow_any_origin(Response::default())
             } else if is_grpc {
                 let Ok(response) = GrpcWebLayer::new().layer(self.api).oneshot(request).await;
@@ -79,9 +83,6 @@ async fn call(
     handlers: Handle,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    if request.headers().len() > MAX_HEADER_COUNT {
-        return Err(Status::invalid_argument("too many headers"));
-    }
     // A gRPC-Web call may arrive over HTTP/1.1 and be forwarded over HTTP/2.
     *request.version_mut() = Version::HTTP_2;
     request.headers_mut().remove(HOST);

@@ -37,7 +37,7 @@ struct State {
     connection: Option<Connection>,
 }
 
-/// What the start of a response means for repeating its call.
+/// The result of an attempt, which determines whether the call may be repeated.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     /// Another attempt would not help.
