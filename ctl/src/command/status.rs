@@ -52,13 +52,10 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     }
     for alert in &status.alerts {
         let severity = alert.severity().name().to_uppercase();
-        let since = time::ago(alert.meta.as_ref().and_then(|meta| meta.created_at.as_ref()));
+        let since = alert.meta.as_ref().map(|meta| time::ago(meta.created_at.as_ref()));
+        let since = since.map(|since| format!(" ({})", since.to_lowercase())).unwrap_or_default();
         output::line("")?;
-        output::line(format!(
-            "{severity} {} ({})",
-            alert.condition().name(),
-            since.to_lowercase()
-        ))?;
+        output::line(format!("{severity} {}{since}", alert.condition().name()))?;
         output::line(format!("  {}", output::capitalized(&alert.summary)))?;
         output::line(format!("  Next step: {}", alert.next_step))?;
     }

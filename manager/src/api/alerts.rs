@@ -30,7 +30,7 @@ impl Alerts for Api {
         &self,
         request: Request<GetClusterStatusRequest>,
     ) -> Result<Response<GetClusterStatusResponse>, Status> {
-        let (raft, since) = (&self.shared.raft, SystemTime::now());
+        let raft = &self.shared.raft;
         let store = match self.store_for(&request).await {
             Ok(store) => store,
             Err(_) if raft.status().leader == 0 => raft.store(),
@@ -38,10 +38,11 @@ impl Alerts for Api {
         };
         let leader = nodes::leader(&store, raft).and_then(|id| store.node(id));
         let Some(leader) = leader else {
-            let lost = quorum::alert(raft, since);
+            let lost = quorum::alert(raft, SystemTime::now());
             let lost = lost.ok_or_else(|| crate::linearizable_read::no_leader(raft))?;
             let mut status = status(&store, &unreachable_managers(raft));
-            status.alerts.insert(0, (&lost).into());
+            // This request does not know when the outage began.
+            status.alerts.insert(0, v1::Alert { meta: None, ..(&lost).into() });
             return Ok(Response::new(status));
         };
         // Followers do not connect to each other, so use what the leader has recorded.
