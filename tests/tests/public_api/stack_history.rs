@@ -64,6 +64,13 @@ fn stack_is_planned_recorded_and_rolled_back() {
     assert_eq!(key(), "old-value");
     let _ = agent.file("key", "old-value");
     run(0, "plan --exit-code", FIRST);
+
+    let with_sidecar = format!("{FIRST}  side: {{<<: *base, network_mode: 'service:cache'}}");
+    run(0, "deploy", &with_sidecar);
+    assert_has(
+        &run(0, "plan", &with_sidecar.replace("999", "998")).stdout,
+        &["restart  shop_side.1"],
+    );
     agent.must(&["stack", "rm", "shop"]);
     assert_eq!(agent.must(&["secret", "ls", "-q"]), "");
 }

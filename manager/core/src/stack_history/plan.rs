@@ -144,6 +144,15 @@ fn live_tasks(store: &Store, service: ServiceId) -> BTreeMap<Slot, &Arc<Task>> {
     live.map(|task| (task.slot, task)).collect()
 }
 
+/// Returns whether `task` shares a namespace with a task that the simulation has deleted.
+fn loses_namespace(after: &Store, task: &Task) -> bool {
+    let providers = task.spec.namespace_services();
+    let mut others = task.colocated_tasks.iter();
+    others.any(|other| {
+        providers.contains(&other.service.as_str()) && after.task(other.task).is_none()
+    })
+}
+
 /// Compares a service's tasks before and after the simulation. Returns `None` if all is in order.
 fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPlan> {
     let (old, new) = (live_tasks(before, service.id), live_tasks(after, service.id));
@@ -152,7 +161,9 @@ fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPla
     for (slot, task) in &old {
         match new.get(slot) {
             None => plan.stop.push(name_of(task)),
-            Some(next) if next.id != task.id || loses_network => plan.restart.push(name_of(task)),
+            Some(next) if next.id != task.id || loses_network || loses_namespace(after, task) => {
+                plan.restart.push(name_of(task))
+            }
             Some(_) => {}
         }
     }
