@@ -25,7 +25,8 @@ pub(crate) enum Command {
     /// Let other stacks add routes to a host
     Share {
         /// Host name or wildcard
-        host: String,
+        #[arg(value_name = "HOST")]
+        name: String,
         /// Stacks to admit besides those that route the host now; replaces an earlier list
         #[arg(required = true, value_name = "STACK")]
         stacks: Vec<String>,
@@ -33,12 +34,14 @@ pub(crate) enum Command {
     /// Stop sharing a host; existing routes remain
     Unshare {
         /// Host name or wildcard
-        host: String,
+        #[arg(value_name = "HOST")]
+        name: String,
     },
     /// Request a new certificate now, for example after correcting a DNS record
     Renew {
         /// Host name or wildcard
-        host: String,
+        #[arg(value_name = "HOST")]
+        name: String,
     },
     /// Print the root certificate for routes with "tls: internal"
     Ca,
@@ -52,9 +55,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             output::document(&output::api(&ingress))?;
         }
         Command::Update(args) => settings::update(client, args).await?,
-        Command::Share { host, stacks } => share(client, &host, stacks).await?,
-        Command::Unshare { host } => share(client, &host, Vec::new()).await?,
-        Command::Renew { host } => {
+        Command::Share { name: host, stacks } => share(client, &host, stacks).await?,
+        Command::Unshare { name: host } => share(client, &host, Vec::new()).await?,
+        Command::Renew { name: host } => {
             client.ingress.renew_host(RenewHostRequest { host: host.to_ascii_lowercase() }).await?;
             output::line(format!("Requested a certificate for {host}; see \"ctl ingress ls\""))?;
         }
