@@ -8,12 +8,13 @@ mod internal_ca;
 mod verify;
 
 use std::collections::HashMap;
+use std::iter;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
 use shoal_core::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
-use shoal_core::store::{Changes, Object, Store};
+use shoal_core::store::{Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
 use tokio::sync::Mutex;
 use tokio::sync::broadcast::Receiver;
@@ -62,19 +63,32 @@ pub(crate) async fn run(raft: &Raft, dispatcher: &Dispatcher) {
             () = relevant_commit(commits) => {}
             () = sleep(delay.unwrap_or_default().min(MAX_SLEEP)), if delay.is_some() => {}
             Some(ended) = tasks.join_next_with_id() => {
-                running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                // Collect all finished attempts, because each pass visits every host.
+                for ended in iter::once(ended).chain(iter::from_fn(|| tasks.try_join_next_with_id())) {
+                    running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+                }
             }
         }
     }
 }
 
-async fn relevant_commit(mut commits: Receiver<Commit>) {
-    let is_relevant = |object: &Object| match object {
-        Object::Service(service) => !service.spec.routes.is_empty(),
+/// Returns whether an event can change which certificates are needed or when they are due.
+fn is_relevant(event: &Event) -> bool {
+    fn tls_settings(service: &Service) -> impl Iterator<Item = impl PartialEq> {
+        service.routes().iter().map(|one| (&one.host, one.tls, &one.certificate, &one.key))
+    }
+    if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event {
+        return tls_settings(old).ne(tls_settings(new));
+    }
+    event.objects().any(|object| match object {
+        Object::Service(service) => !service.routes().is_empty(),
         _ => matches!(object, Object::Certificate(_) | Object::Cluster(_)),
-    };
+    })
+}
+
+async fn relevant_commit(mut commits: Receiver<Commit>) {
     while let Ok(commit) = commits.recv().await {
-        if commit.touches(is_relevant) {
+        if commit.from_snapshot || commit.events.iter().any(is_relevant) {
             return;
         }
     }

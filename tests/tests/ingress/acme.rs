@@ -75,13 +75,14 @@ fn all_nodes_serve_one_certificate_that_is_renewed_after_a_leader_failure() {
     local.expect(&format!("-d {record} http://dns:8055/add-a"), "200 OK");
 
     use_directory(14000);
-    agent.must(&["ingress", "update", "--acme-email", "ops@example.com"]);
     agent.import_packed("python");
     deploy(agent, "shop", STACK);
     until_listed(agent, "shop.example.com: cannot reach the ACME server: Connection refused");
 
     let (_pebble, log) = pebble(&outside, agent, 14000, 3600);
     let root = agent.file("root.pem", &local.expect("-k https://ca:14001/roots/0", "END CERT"));
+    // New settings end the backoff.
+    agent.must(&["ingress", "update", "--acme-email", "ops@example.com"]);
     let listed = until_listed(agent, "typo.example.com: the ACME server reports");
     assert!(listed.contains("check that all DNS records"), "{listed}");
     for node in &cluster.managers {
