@@ -43,13 +43,16 @@ need() {
         fail "cannot install these packages (see above): ${missing[*]}"
 }
 
-# Installs OpenSSH for the tests, which start their own servers in network namespaces.
+# Installs OpenSSH for the tests, which start their own servers, and disables the new service.
 need_sshd() {
-    if ! [ -x /usr/sbin/sshd ]; then
-        say "creating /etc/ssh/sshd_not_to_be_run, so that installing sshd does not open port 22"
-        as_root install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
-    fi
-    need ssh openssh-client sshd openssh-server
+    need ssh openssh-client
+    if [ -x /usr/sbin/sshd ]; then return; fi
+    say "installing sshd for the tests; its service stays disabled"
+    # This file keeps the package from opening port 22 during the installation.
+    as_root install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
+    need /usr/sbin/sshd openssh-server
+    [ ! -d /run/systemd/system ] || as_root systemctl disable -q --now ssh.socket ssh.service
+    as_root rm /etc/ssh/sshd_not_to_be_run
 }
 
 # Installs rsyslog for the tests, which start their own servers, and disables the new service.
