@@ -84,7 +84,7 @@ dashboard:
 
 screenshots:
 	@scripts/test.sh --ignored browser::every_view
-	@cp target/screenshots/overview-light.png docs/dashboard.png
+	@cp target/screenshots/readme.png docs/dashboard.png
 
 picture:
 	@scripts/picture.sh

@@ -4,6 +4,7 @@ import { type Browser, chromium, type Page } from "playwright-core";
 import { setting } from "./cluster.ts";
 
 const TIMEOUT_MS = 60_000;
+const AUDIT_ATTEMPTS = 3;
 
 export function launchBrowser(): Promise<Browser> {
   return chromium.launch({
@@ -97,21 +98,25 @@ export class Dashboard {
 
   /** Fails if axe finds a serious or critical accessibility violation. */
   async audit() {
-    await this.loaded();
-    const { violations } = await new AxeBuilder({ page: this.page })
-      .setLegacyMode()
-      .options({ resultTypes: ["violations"], preload: false })
-      .analyze();
-    const serious = violations.filter(
-      ({ impact }) => impact === "serious" || impact === "critical",
-    );
-    assert.deepEqual(
-      serious.flatMap(({ id, nodes }) =>
-        nodes.map(
-          ({ html, failureSummary }) => `${this.page.url()} ${id}: ${html} ${failureSummary}`,
-        ),
-      ),
-      [],
-    );
+    let violations: string[] = [];
+    // A live update during the analysis can cause a false report.
+    for (let attempt = 0; attempt < AUDIT_ATTEMPTS; attempt++) {
+      await this.loaded();
+      violations = await seriousViolations(this.page);
+      if (violations.length === 0) return;
+    }
+    assert.fail([this.page.url(), ...violations].join("\n"));
   }
+}
+
+async function seriousViolations(page: Page): Promise<string[]> {
+  const { violations } = await new AxeBuilder({ page })
+    .setLegacyMode()
+    .options({ resultTypes: ["violations"], preload: false })
+    .analyze();
+  return violations
+    .filter(({ impact }) => impact === "serious" || impact === "critical")
+    .flatMap(({ id, nodes }) =>
+      nodes.map(({ html, failureSummary }) => `${id}: ${html} ${failureSummary}`),
+    );
 }

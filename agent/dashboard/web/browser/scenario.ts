@@ -19,7 +19,7 @@ const steps: Record<string, (ui: Dashboard) => Promise<void>> = {
   "scale a service": workloads.scale,
   "read logs": workloads.readLogs,
   "use the terminal": workloads.useTerminal,
-  "break a stack from the CLI and roll it back": workloads.breakAndRollBack,
+  "edit a stack that ctl deployed, and roll it back": workloads.breakAndRollBack,
   "restart a service": workloads.restart,
   "back up and move a volume": infrastructure.backUpAndMove,
   "list resources": infrastructure.listResources,

@@ -83,6 +83,14 @@ async function captureInteractions(ui: Dashboard) {
   await capture(ui, "search");
 }
 
+async function captureReadme(ui: Dashboard) {
+  await ui.page.setViewportSize({ width: 1500, height: 1160 });
+  await ui.visit("/stacks/shop");
+  await ui.sees(/ ms$/, ui.card("Routes"));
+  await ui.page.locator("canvas").first().waitFor();
+  await ui.page.screenshot({ path: `${process.argv[2]}/readme.png` });
+}
+
 const browser = await launchBrowser();
 try {
   const ui = await Dashboard.open(browser);
@@ -95,6 +103,7 @@ try {
     await capture(ui, path.replaceAll("/", "-"));
   }
   await captureInteractions(ui);
+  await captureReadme(ui);
   assert.deepEqual(ui.errors, []);
 } finally {
   await browser.close();

@@ -1,7 +1,9 @@
 // The stacks in the screenshots. Every image is busybox under another name.
 
+import { get } from "node:https";
 import { createToken, ctl, deploy, setting, writeFile } from "./cluster.ts";
 
+const REQUEST_INTERVAL_MS = 400;
 const IMAGES = [
   "shop/web:2.4",
   "shop/web:2.5",
@@ -46,6 +48,7 @@ volumes:
     x-shoal-backup:
       schedule: "30 3 * * *"
       keep: {daily: 7, weekly: 4}
+      stop: false
       repository: ${setting("TEST_DIR")}/backups
       password_secret: db-password
 configs:
@@ -68,6 +71,13 @@ const BILLING = `services:
     x-shoal-ingress: mail.example.com:80
 `;
 
+/** Sends a request through the ingress, so that the route has traffic to show. */
+function visitShop() {
+  const { hostname } = new URL(setting("TEST_URL"));
+  const request = { hostname, headers: { host: "shop.example.com" }, rejectUnauthorized: false };
+  get(request, (response) => response.resume()).on("error", console.error);
+}
+
 export async function deployShowcase() {
   for (const image of IMAGES) await ctl("image", "tag", "busybox", image);
   writeFile("shop/password.txt", "example");
@@ -75,6 +85,7 @@ export async function deployShowcase() {
   await deploy("shop", shop("2.4"));
   await deploy("billing", BILLING, "--detach");
   await deploy("shop", shop("2.5"));
+  setInterval(visitShop, REQUEST_INTERVAL_MS).unref();
   await ctl("volume", "backup", "shop_data");
   await createToken("ci", "deployer", "--stack", "shop", "--expires", "30d");
 }

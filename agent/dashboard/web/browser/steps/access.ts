@@ -53,6 +53,11 @@ export async function viewerLimits(ui: Dashboard) {
 export async function deployerLimits(ui: Dashboard) {
   await ui.logIn(await createToken("ci", "deployer", "--stack", "que*"));
   await assertNotOffered(ui, "/stacks/shop", ["Edit", "Logs", "Tokens"]);
+  await ui.visit("/stacks/queue/logs");
+  await ui.page.getByRole("log").waitFor();
+  await ui.visit("/services/queue_worker/terminal");
+  await ui.button("Connect").click();
+  await ui.sees("/ #");
   await ui.visit("/stacks/queue/source");
   await ui.sees("exec sleep 3600");
   await ui.button("Remove").click();

@@ -15,6 +15,7 @@ export async function backUpAndMove(ui: Dashboard) {
   await ui.button("Back up").click();
   await ui.field("Repository").fill(`${setting("TEST_DIR")}/backups`);
   await ui.field("Password secret").selectOption("backup-password");
+  await ui.dialog.getByRole("checkbox").uncheck();
   await ui.confirm("Back up");
   await ui.sees("Backup succeeded");
 
@@ -74,6 +75,7 @@ export async function watchNodeFail(ui: Dashboard) {
   await ctl("cluster", "update", "--node-down-after", "3s");
   await withNodeDown("w2", async () => {
     await ui.sees(/^Down$/, node);
+    await ctl("cluster", "update", "--node-down-after", "60s");
     await ui.sees("Node down: w2", ui.card("Active alerts"));
     await ui.audit();
   });

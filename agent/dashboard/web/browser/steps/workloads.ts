@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { text } from "node:stream/consumers";
-import { deploy } from "../cluster.ts";
+import { ctl, deploy } from "../cluster.ts";
 import type { Dashboard } from "../dashboard.ts";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -31,6 +31,7 @@ const QUEUE = `services:
     command: [sh, -c, "exec sleep 3600"]
     init: true
     deploy:
+      placement: {constraints: [node.role==manager]}
       update_config: {failure_action: continue, monitor: 100ms}
       rollback_config: {monitor: 100ms}
 `;
@@ -88,9 +89,18 @@ export async function readLogs(ui: Dashboard) {
   ]);
   assert.match(await text(await download.createReadStream()), /^(\S+ shop_web\.\d \| ready\n){3}$/);
 
+  await ctl("exec", "shop_web.1", "sh", "-c", "seq 21000 >/proc/1/fd/1");
+  await ui.visit("?range=all");
+  await ui.sees("Newest 20,000 of 21,006 lines");
+  await ui.sees(/^21000$/, log);
+  await ui.button("Follow").click();
+  await ui.sees("paused");
+  await log.evaluate((element) => element.scrollTo(0, 0));
+  await ui.sees(/^1001$/, log);
+
   await ui.field("Time range").selectOption("Custom range");
   await ui.field("To").fill("2020-01-01T00:00");
-  await ui.sees("No matching lines");
+  await ui.sees("No log lines in this period");
 }
 
 export async function useTerminal(ui: Dashboard) {
@@ -120,7 +130,7 @@ export async function breakAndRollBack(ui: Dashboard) {
   await ui.button("Review plan").click();
   await ui.confirm("Deploy");
 
-  await ui.link("queue_worker").click();
+  await ui.visit("/services/queue_worker");
   await ui.sees("Crash loop", ui.page.locator(".page-header"));
   await ui.sees("no database", ui.card("Problems"));
 

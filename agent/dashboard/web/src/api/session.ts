@@ -13,6 +13,7 @@ export type LoginMethod = "token" | "link";
 export const sessionKey = signal(localStorage.getItem(STORAGE_KEY));
 /** Explains on the login page why the user is not logged in. */
 export const loginProblem = signal("");
+let loggingOut = false;
 
 addEventListener("storage", () => {
   sessionKey.value = localStorage.getItem(STORAGE_KEY);
@@ -59,6 +60,7 @@ function forgetSession() {
 }
 
 export async function logOut() {
+  loggingOut = true;
   const headers = { "shoal-session-key": sessionKey.value ?? "" };
   // If the server is unreachable, the cookie remains, but it is useless without the key.
   await fetch("/api/logout", {
@@ -66,13 +68,15 @@ export async function logOut() {
     headers,
     signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
   }).catch(() => {});
+  loggingOut = false;
   loginProblem.value = "";
   forgetSession();
 }
 
 /** Returns to the login page if `error` says that the session with this key has ended. */
 export function checkSession(key: string | null, error: unknown) {
-  if (key !== sessionKey.peek() || ConnectError.from(error).code !== Code.Unauthenticated) return;
+  if (loggingOut || !key || key !== sessionKey.peek()) return;
+  if (ConnectError.from(error).code !== Code.Unauthenticated) return;
   loginProblem.value ||= "Your session has ended. Log in again.";
   forgetSession();
 }

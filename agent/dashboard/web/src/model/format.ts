@@ -6,6 +6,14 @@ const TIME_UNITS = [
   ["hour", 3600],
   ["minute", 60],
 ] as const;
+const exactTime = new Intl.DateTimeFormat("en", {
+  month: "short",
+  day: "2-digit",
+  hour: "2-digit",
+  minute: "2-digit",
+  second: "2-digit",
+  hourCycle: "h23",
+});
 const relativeTime = new Intl.RelativeTimeFormat("en");
 
 /** Rounds to three significant digits, but keeps all digits of the integer part. */
@@ -45,9 +53,22 @@ export function plural(count: number | bigint, noun: string): string {
   return `${count.toLocaleString("en")} ${noun}${Number(count) === 1 ? "" : "s"}`;
 }
 
+export function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/** Formats milliseconds since the epoch in the local time zone, such as "Mar 05, 14:03:59". */
+export function formatTime(time: number): string {
+  return exactTime.format(time);
+}
+
+export function shortenDigests(text: string): string {
+  return text.replace(/(sha256:[0-9a-f]{12})[0-9a-f]{52}/g, "$1…");
+}
+
 /** Turns an enum value's name, such as ROLLING_BACK, into "Rolling back". */
 export function sentenceCase(name = "unknown"): string {
-  return name.charAt(0).toUpperCase() + name.slice(1).toLowerCase().replaceAll("_", " ");
+  return capitalize(name.toLowerCase().replaceAll("_", " "));
 }
 
 export function shortId(id: string): string {

@@ -2,6 +2,7 @@ import type { JSX } from "preact";
 import { useAction, useQuery } from "@/api/hooks";
 import { fetchLoginMethod, logIn, loginProblem } from "@/api/session";
 import { Button } from "@/ui/Button";
+import { Card } from "@/ui/Card";
 import { InputField } from "@/ui/fields";
 import { Page } from "@/ui/Page";
 import { Loaded, Notice } from "@/ui/states";
@@ -11,14 +12,14 @@ export function LoginPage() {
   return (
     <main class="login">
       <div class="brand">Shoal</div>
-      <div class="card column">
+      <Card padded>
         <Page title="Log in">
           {loginProblem.value && <Notice tone="bad">{loginProblem.value}</Notice>}
           <Loaded query={method}>
             {(name) => (name === "token" ? <TokenForm /> : <LinkInstructions />)}
           </Loaded>
         </Page>
-      </div>
+      </Card>
     </main>
   );
 }

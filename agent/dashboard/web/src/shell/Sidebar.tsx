@@ -4,9 +4,12 @@ import { alertStatus, byUrgency } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { navigationSections } from "./navigation";
 
+const PARENT_SECTIONS: Record<string, string> = { "/deploy": "/stacks", "/tasks": "/services" };
+
 export function Sidebar({ open, onNavigate }: { open: boolean; onNavigate: () => void }) {
   const [path] = useLocation();
-  const section = `/${path.split("/")[1]}`;
+  const root = `/${path.split("/")[1]}`;
+  const section = PARENT_SECTIONS[root] ?? root;
   return (
     <div class="sidebar" data-open={open}>
       <nav aria-label="Main">

@@ -1,6 +1,7 @@
 import { CircleAlertIcon, CircleCheckIcon, TriangleAlertIcon } from "lucide-preact";
 import { Link } from "wouter-preact";
 import { type Alert, AlertSeverity, type AlertSubject } from "@/generated";
+import { capitalize } from "@/model/format";
 import { paths } from "@/model/paths";
 import { alertsAbout } from "@/state/cluster";
 import { alertStatus } from "@/state/status";
@@ -45,7 +46,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
                   <Time value={alert.meta?.createdAt} />
                 </small>
               </div>
-              <p>{alert.summary}</p>
+              <p>{capitalize(alert.summary)}</p>
               <p class="muted">
                 <Message text={alert.nextStep} />
               </p>
@@ -65,7 +66,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
 /** Shows the alerts about one object on its page. */
 export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
-    <Notice key={alert.id} tone={alertStatus(alert).tone} title={alert.summary}>
+    <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
       {alert.nextStep}
     </Notice>
   ));

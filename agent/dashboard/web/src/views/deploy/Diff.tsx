@@ -1,5 +1,6 @@
 import { EqualIcon } from "lucide-preact";
 import { DiffAction, type FieldDiff, type ObjectDiff } from "@/generated";
+import { shortenDigests } from "@/model/format";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Empty } from "@/ui/states";
@@ -37,8 +38,8 @@ export function Diff({ changes }: { changes: ObjectDiff[] }) {
 function FieldChange({ field: { path, before, after } }: { field: FieldDiff }) {
   return (
     <>
-      {before !== undefined && <pre data-tone="bad">{`- ${path}: ${before}`}</pre>}
-      {after !== undefined && <pre data-tone="good">{`+ ${path}: ${after}`}</pre>}
+      {before !== undefined && <pre data-tone="bad">{`- ${path}: ${shortenDigests(before)}`}</pre>}
+      {after !== undefined && <pre data-tone="good">{`+ ${path}: ${shortenDigests(after)}`}</pre>}
     </>
   );
 }

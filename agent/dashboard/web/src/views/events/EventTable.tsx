@@ -1,10 +1,10 @@
+import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { ActivityIcon } from "lucide-preact";
 import type { HistoryEntry } from "@/generated";
-import { shortId, shortImage } from "@/model/format";
+import { formatTime, shortId, shortImage } from "@/model/format";
 import { Card } from "@/ui/Card";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
-import { Time } from "@/ui/text";
 import { useEvents } from "./useEvents";
 
 /** Formats an event's attributes, and joins NAME.old and NAME.new into one change. */
@@ -19,7 +19,7 @@ function details({ attributes }: HistoryEntry): string {
 const COLUMNS: Column<HistoryEntry>[] = [
   { title: "Object", cell: ({ name, id }) => name || shortId(id) },
   { title: "Event", cell: ({ kind, action }) => `${kind} ${action}` },
-  { title: "Time", cell: ({ time }) => <Time value={time} /> },
+  { title: "Time", cell: ({ time }) => time && <time>{formatTime(timestampMs(time))}</time> },
   { title: "User", cell: ({ author }) => author?.user || null },
   {
     title: "Details",

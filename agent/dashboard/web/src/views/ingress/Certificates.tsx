@@ -44,7 +44,7 @@ const COLUMNS: Column<CertificateStatus>[] = [
     cell: ({ tls, issuer }) => (
       <>
         {SOURCES[tls]}
-        <small>{issuer}</small>
+        {tls !== RouteTls.INTERNAL && <small>{issuer}</small>}
       </>
     ),
   },

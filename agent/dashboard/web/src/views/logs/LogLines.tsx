@@ -1,20 +1,13 @@
 import { ScrollTextIcon } from "lucide-preact";
 import type { JSX } from "preact";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { formatTime } from "@/model/format";
 import { type LogLine, shortenLine } from "@/model/logs";
 import { Empty } from "@/ui/states";
 
 /** Must match the line height of `.console`. */
 const LINE_HEIGHT = 20;
 const OVERSCAN_LINES = 20;
-const timeFormat = new Intl.DateTimeFormat("en", {
-  month: "short",
-  day: "2-digit",
-  hour: "2-digit",
-  minute: "2-digit",
-  second: "2-digit",
-  hourCycle: "h23",
-});
 
 interface LogLinesProps {
   lines: readonly LogLine[];
@@ -67,7 +60,7 @@ export function LogLines({ lines, search, following, onFollowingChange }: LogLin
       <div style={{ height: lines.length * LINE_HEIGHT, paddingTop: first * LINE_HEIGHT }}>
         {lines.slice(first, first + count).map((line) => (
           <div key={line} class="log-line" data-stderr={line.stderr}>
-            <time>{timeFormat.format(line.time)}</time>
+            <time>{formatTime(line.time)}</time>
             <span style={{ color: sourceColor(line.source) }}>
               {line.source.padEnd(sourceWidth)}
             </span>

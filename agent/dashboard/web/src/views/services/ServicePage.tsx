@@ -52,7 +52,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
         selected={tab}
         tabs={{
           Overview: overview,
-          Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: service.id }} />,
+          Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: name }} />,
           Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
           Settings: <ServiceSettings service={service} />,
           Events: <EventTable about={{ service: [name] }} />,

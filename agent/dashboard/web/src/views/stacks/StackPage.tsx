@@ -63,7 +63,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
         selected={tab}
         tabs={{
           Overview: overview,
-          Logs: canReadLogs(name) && <LogViewer name={name} source={{ stack: stack.id }} />,
+          Logs: canReadLogs(name) && <LogViewer name={name} source={{ stack: name }} />,
           Source: canManage(name) && <StackSourceView stack={stack} />,
           Revisions: <Revisions stack={stack} />,
           Events: <EventTable about={{ stack: [name], service: services.map(nameOf) }} />,

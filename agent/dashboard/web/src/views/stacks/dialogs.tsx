@@ -16,7 +16,7 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
   const name = nameOf(stack);
   const [typed, setTyped] = useState("");
   const remove = async () => {
-    await api.control.removeStack({ stack: stack.id });
+    await api.control.removeStack({ stack: name });
     navigate("/stacks");
     return `Removing ${name}`;
   };

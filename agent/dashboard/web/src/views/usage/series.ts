@@ -22,10 +22,10 @@ const BYTE_AXIS = {
 
 export const CHARTS: ChartSpec[] = [
   {
-    title: "CPU",
+    title: "CPU (100% is one core)",
     format: formatPercent,
     minScale: 0.01,
-    series: [{ label: "Share of one core", metric: "cpuCores", color: BLUE }],
+    series: [{ label: "Used", metric: "cpuCores", color: BLUE }],
   },
   {
     title: "Memory",

@@ -51,7 +51,7 @@ export function MoveVolumeDialog({ volume }: { volume: ClusterVolume }) {
 }
 
 export function BackUpDialog({ volume, policy }: { volume: ClusterVolume; policy?: BackupPolicy }) {
-  const [stop, setStop] = useState(policy?.stop ?? false);
+  const [stop, setStop] = useState(policy?.stop ?? true);
   const users = volumeUsers(volume).join(", ");
   const backUp: SubmitHandler = async (field) => {
     const repository = policy
