@@ -7,8 +7,13 @@ use shoal_proto::v1::ProxyUpdate;
 use shoal_sandbox::{INGRESS_PROXY_ID, Profile};
 
 /// The seccomp profile forbids opening files, exec, bind and listen, and allows only TCP sockets.
-pub(crate) const PROFILE: Profile =
-    Profile { name: "shoal-ingress", id: INGRESS_PROXY_ID, seccomp: include_str!("seccomp.json") };
+pub(crate) const PROFILE: Profile = Profile {
+    name: "shoal-ingress",
+    id: INGRESS_PROXY_ID,
+    seccomp: include_str!("seccomp.json"),
+    // Remote clients determine its size, so tasks must not be killed in its place.
+    is_oom_protected: false,
+};
 
 /// Applies an encoded [`ProxyUpdate`]. The response describes the entries that were rejected.
 pub(crate) const UPDATE: u8 = b'U';

@@ -47,8 +47,12 @@ use unbound_ranges::UnboundRanges;
 
 /// The seccomp profile forbids exec and namespace creation, and allows only IP, Unix and netlink
 /// sockets. Other system calls fail with ENOSYS, which libraries handle gracefully.
-const PROFILE: Profile =
-    Profile { name: "shoal-proxy", id: DNS_PROXY_ID, seccomp: include_str!("proxy/seccomp.json") };
+const PROFILE: Profile = Profile {
+    name: "shoal-proxy",
+    id: DNS_PROXY_ID,
+    seccomp: include_str!("proxy/seccomp.json"),
+    is_oom_protected: true,
+};
 /// Control frame whose payload is a [`dns::DnsConfig`].
 const SET_DNS: u8 = b'N';
 /// Control frame whose payload is [`Listeners`].

@@ -20,6 +20,8 @@ pub struct Profile {
     pub id: u32,
     /// Its seccomp profile in Docker's format.
     pub seccomp: &'static str,
+    /// Whether it inherits the agent's protection from the OOM killer.
+    pub is_oom_protected: bool,
 }
 
 impl Profile {
@@ -52,6 +54,10 @@ impl Profile {
         // Detach from the agent's terminal and its signals. The process is not a session leader yet.
         let _ = rustix::process::setsid();
         rustix::thread::set_name(&CString::new(self.name)?)?;
+        if !self.is_oom_protected {
+            // This may fail if the inherited value is positive, which gives no protection either.
+            let _ = fs::write("/proc/self/oom_score_adj", "0");
+        }
         privileges::drop_privileges(self.id)?;
         confine(self.seccomp)?;
         Ok(agents)

@@ -19,9 +19,10 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Domains for which no public CA issues certificates.
 const PRIVATE_DOMAINS: [&str; 6] =
     [".localhost", ".local", ".internal", ".lan", ".home.arpa", ".test"];
-/// Headers that frame a response or manage its connection.
-const RESERVED_HEADERS: [&str; 6] =
-    ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
+/// Limits of a route's response headers. The proxy copies them into every response, and its header
+/// map panics when it is full.
+const MAX_HEADERS: usize = 64;
+const MAX_HEADER_BYTES: usize = 32 << 10;
 
 /// An invalid field of a route.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -65,6 +66,23 @@ pub fn check_host(host: &str) -> Result<(), RouteError> {
 #[must_use]
 pub fn is_private_host(host: &str) -> bool {
     !host.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
+}
+
+/// Returns whether a header applies to a single connection (RFC 9110, section 7.6.1).
+#[must_use]
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "keep-alive"
+            | "proxy-connection"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "te"
+            | "transfer-encoding"
+            | "upgrade"
+            | "http2-settings"
+    )
 }
 
 /// Parses an IP address or a CIDR range.
@@ -130,12 +148,7 @@ impl HttpRoute {
         self.check_target()?;
         self.check_tls()?;
         check_ranges("allow", &self.allow)?;
-        for (name, value) in &self.headers {
-            let header = name.parse::<HeaderName>();
-            let is_valid = header.is_ok_and(|name| !RESERVED_HEADERS.contains(&name.as_str()));
-            require(is_valid, "headers", name, "the name of an end-to-end header")?;
-            require(value.parse::<HeaderValue>().is_ok(), "headers", value, "one line of text")?;
-        }
+        self.check_headers()?;
         let cookie = &self.sticky_cookie;
         let is_token = cookie.is_empty() || cookie.parse::<HeaderName>().is_ok();
         require(is_token, "sticky_cookie", cookie, "a cookie name")?;
@@ -151,6 +164,21 @@ impl HttpRoute {
         }
         self.secrets().try_for_each(|used| {
             require(used.kind == i32::from(PayloadKind::Secret), "secret", &used.name, "a secret")
+        })
+    }
+
+    fn check_headers(&self) -> Result<(), RouteError> {
+        let count = self.headers.len();
+        let bytes: usize = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let fits = count <= MAX_HEADERS && bytes <= MAX_HEADER_BYTES;
+        let size = format!("{count} headers, {bytes} bytes");
+        require(fits, "headers", size, "at most 64 headers and 32 KiB")?;
+        self.headers.iter().try_for_each(|(name, value)| {
+            let is_valid = name.parse::<HeaderName>().is_ok_and(|name| {
+                !is_hop_by_hop(&name) && !matches!(name.as_str(), "content-length" | "trailer")
+            });
+            require(is_valid, "headers", name, "the name of an end-to-end header")?;
+            require(value.parse::<HeaderValue>().is_ok(), "headers", value, "one line of text")
         })
     }
 

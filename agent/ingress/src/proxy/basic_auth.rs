@@ -13,7 +13,7 @@ use super::client_limits::Slot;
 /// Maximum bcrypt cost, which takes about a second.
 const MAX_COST: u32 = 14;
 
-/// Limits password guessing to one core.
+/// Limits password hashing to one core.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 pub(super) struct BasicAuth(HashMap<Vec<u8>, User>);

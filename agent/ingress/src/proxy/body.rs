@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
+use shoal_rpc::limit::concurrency::bytes_with_permit;
 use tokio::time::Instant;
 
 use super::activity::RequestActivity;
@@ -109,13 +110,15 @@ impl Content {
 pub(super) struct ResponseBody {
     content: Content,
     activity: RequestActivity,
-    _slot: Option<Slot>,
+    /// Every chunk shares the slot. HTTP/2 drops the body as soon as its last chunk is queued, and
+    /// the client decides how long that chunk stays in memory (CVE-2019-9511).
+    slot: Option<Arc<Slot>>,
 }
 
 impl ResponseBody {
     pub(super) fn new(content: Content, mut activity: RequestActivity, slot: Option<Slot>) -> Self {
         activity.set_waiting_for_task(false);
-        Self { content, activity, _slot: slot }
+        Self { content, activity, slot: slot.map(Arc::new) }
     }
 }
 
@@ -132,7 +135,7 @@ impl Body for ResponseBody {
             Content::Task { body, .. } => Pin::new(body).poll_frame(context),
         };
         self.activity.set_waiting_for_task(polled.is_pending());
-        polled
+        polled.map_ok(|frame| frame.map_data(|data| bytes_with_permit(data, self.slot.clone())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -147,5 +150,26 @@ impl Body for ResponseBody {
             Content::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Content::Task { body, .. } => body.size_hint(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::super::client_limits::ClientLimits;
+    use super::*;
+
+    #[tokio::test]
+    async fn unsent_data_counts_against_the_client() {
+        let client = Arc::new(ClientLimits::default()).admit([192, 0, 2, 1].into(), false).unwrap();
+        let mut slots: Vec<_> = std::iter::from_fn(|| client.for_request()).collect();
+        let activity = RequestActivity::start(Arc::default());
+        let mut body = ResponseBody::new(Content::Text(Some("text".into())), activity, slots.pop());
+        let unsent = body.frame().await;
+        drop(body);
+        assert!(client.for_request().is_none());
+        drop(unsent);
+        assert!(client.for_request().is_some());
     }
 }

@@ -6,6 +6,7 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use ipnet::IpNet;
+use shoal_proto::spec::route::is_hop_by_hop;
 
 use super::Scheme;
 use super::listener::Connection;
@@ -99,21 +100,6 @@ fn list(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item 
     let values = headers.get_all(name).into_iter();
     let elements = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     elements.map(|element| str::from_utf8(element).unwrap_or_default().trim())
-}
-
-pub(super) fn is_hop_by_hop(name: &HeaderName) -> bool {
-    matches!(
-        name.as_str(),
-        "connection"
-            | "keep-alive"
-            | "proxy-connection"
-            | "proxy-authenticate"
-            | "proxy-authorization"
-            | "te"
-            | "transfer-encoding"
-            | "upgrade"
-            | "http2-settings"
-    )
 }
 
 /// Removes the hop-by-hop headers, and those that `is_unwanted` selects.

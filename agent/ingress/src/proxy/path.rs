@@ -1,7 +1,7 @@
 //! Path prefix matching.
 //!
 //! Paths are routed and forwarded exactly as received. Servers disagree on which paths are equal,
-//! so [`lenient`] computes what the most permissive server would see.
+//! so [`interpretations`] computes what permissive servers would see.
 
 use percent_encoding::percent_decode_str;
 
@@ -9,6 +9,25 @@ use percent_encoding::percent_decode_str;
 /// trailing slash.
 pub(super) fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns the [`lenient`] form of each path that a server could resolve `path` to, or `None` if
+/// one of them is invalid.
+pub(super) fn interpretations(path: &str) -> Option<Vec<String>> {
+    const SLASHES: [char; 2] = ['/', '\\'];
+    let mut paths = vec![lenient(path)?];
+    // Servlet containers drop path parameters before decoding, so `/;%2Fx/admin` is `/admin`.
+    if path.contains(';') {
+        let names: Vec<_> = path.split('/').filter_map(|part| part.split(';').next()).collect();
+        paths.push(lenient(&names.join("/"))?);
+    }
+    // URL parsers read `//x/admin` as the host `x` and the path `/admin`.
+    if path.strip_prefix('/').is_some_and(|rest| rest.starts_with(SLASHES))
+        && let Some((_host, rest)) = path.trim_start_matches(SLASHES).split_once(SLASHES)
+    {
+        paths.push(lenient(rest)?);
+    }
+    Some(paths)
 }
 
 /// Decodes `path` twice, folds its case, treats backslashes as slashes, and drops empty segments,

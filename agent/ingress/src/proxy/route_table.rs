@@ -5,11 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, header};
+use shoal_proto::spec::route::is_hop_by_hop;
 
 use super::basic_auth::BasicAuth;
 use super::rejection::Rejection;
 use super::stats::Counters;
-use super::{ConfigError, Route, headers, path};
+use super::{ConfigError, Route, path};
 
 /// A route, with its options parsed.
 pub(super) struct ActiveRoute {
@@ -26,7 +27,7 @@ impl ActiveRoute {
         let parse =
             |(name, value): &(String, String)| match (name.parse::<HeaderName>(), value.parse()) {
                 (Ok(name), Ok(value))
-                    if name != header::CONTENT_LENGTH && !headers::is_hop_by_hop(&name) =>
+                    if name != header::CONTENT_LENGTH && !is_hop_by_hop(&name) =>
                 {
                     Ok((name, value))
                 }
@@ -86,13 +87,13 @@ impl RouteTable {
         {
             return Ok(only);
         }
-        let lenient = path::lenient(path).ok_or(Rejection::AmbiguousPath)?;
+        let interpretations = path::interpretations(path).ok_or(Rejection::AmbiguousPath)?;
         for route in routes {
             if path::strip_prefix(path, route.prefix()).is_some() {
                 return Ok(route);
             }
             if let Some(prefix) = &route.protected_prefix
-                && path::strip_prefix(&lenient, prefix).is_some()
+                && interpretations.iter().any(|other| path::strip_prefix(other, prefix).is_some())
             {
                 return Err(Rejection::AmbiguousPath);
             }

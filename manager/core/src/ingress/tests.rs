@@ -56,6 +56,18 @@ fn finish(cluster: &mut Cluster, result: &Result<IssuedCertificate, Failure>) {
 }
 
 #[test]
+fn headers_that_the_proxy_cannot_set_are_rejected() {
+    let many: Vec<String> = (0..65).map(|index| format!("x-{index}")).collect();
+    let hop_by_hop = vec!["Proxy-Authenticate".to_owned()];
+    for (names, expected) in [(many, "at most 64 headers"), (hop_by_hop, "end-to-end header")] {
+        let mut spec = stack("shop", &[("web", "a.x.org", "/")]);
+        declared(&mut spec, "web").routes[0].headers =
+            names.into_iter().map(|name| (name, "a".to_owned())).collect();
+        assert_rejected(&mut cluster(), spec, expected);
+    }
+}
+
+#[test]
 fn host_belongs_to_one_stack_until_shared() {
     let cluster = &mut cluster();
     deploy(cluster, stack("shop", &[("web", "a.x.org", "/"), ("web", "*.y.org", "/")]));
