@@ -161,7 +161,8 @@ fn project(source: Option<&StackSource>) -> Option<&ComposeProject> {
     source?.project.as_ref()
 }
 
-fn applied(store: &Store, changes: &Changes) -> Result<Store, Conflict> {
+/// Returns a copy of `store` with `changes` applied.
+pub(crate) fn applied(store: &Store, changes: &Changes) -> Result<Store, Conflict> {
     let mut next = store.clone();
     next.apply(store.version() + 1, changes.as_slice().to_vec())?;
     Ok(next)

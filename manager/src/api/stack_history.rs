@@ -9,8 +9,8 @@ use shoal_core::{lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    GetDeployStateRequest, GetDeployStateResponse, GetStackRequest, GetStackResponse,
-    GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
+    ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
+    GetStackResponse, GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
     ListStackRevisionsResponse, NodeState, PlanStackRequest, PlanStackResponse,
     RollbackStackRequest, RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
@@ -133,7 +133,9 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
             || volume.users.iter().any(|user| user.service.starts_with(&prefix))
             || volume.is_path() && volume.node == Some(local_node)
     });
-    let volumes = records.map(|volume| (&**volume).into()).collect();
+    // The response is not redacted, and another stack's operation can include its dump command.
+    let volumes =
+        records.map(|volume| ClusterVolume { operation: None, ..(&**volume).into() }).collect();
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse { volumes, ..GetDeployStateResponse::default() };
     };

@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSpec};
+use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSpec, UpdateFailureAction, UpdateState};
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
+use crate::{revision, stack_history};
 
 impl Policy<'_> {
     /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,
@@ -30,6 +31,34 @@ impl Policy<'_> {
                 Object::Network(network) => self.check_network_write(network)?,
                 Object::Payload(payload) => self.check_payload_write(payload)?,
                 _ => {}
+            }
+        }
+        self.check_automatic_rollbacks(changes)
+    }
+
+    /// Checks the revisions that the updates in `changes` restore if they fail. The orchestrator
+    /// skips failed revisions, so it could reach a revision with access that an admin has removed.
+    fn check_automatic_rollbacks(&self, changes: &Changes) -> Result<(), Denied> {
+        let mut after = None;
+        for object in self.pending.values() {
+            let Object::Service(new) = object else { continue };
+            let Some(old) = self.store.service(new.id) else { continue };
+            let action = new.spec.update.as_ref().map(|update| update.failure_action());
+            if action != Some(UpdateFailureAction::Rollback)
+                || new.update.state() != UpdateState::Updating
+                || (old.update == new.update
+                    && without_counts(&old.spec) == without_counts(&new.spec))
+            {
+                continue;
+            }
+            let after = after.get_or_insert_with(|| stack_history::applied(self.store, changes));
+            // The commit reports conflicts.
+            let Ok(after) = after else { break };
+            let target = revision::rollback_target(after, new);
+            if let Some(target) = target.filter(|one| one.spec_version != old.spec_version) {
+                let restored = Service { spec: Arc::clone(&target.spec), ..(**new).clone() };
+                let kind = format!("an automatic rollback to revision {} of", target.id.number);
+                self.check_service(&restored).map_err(|why| why.within(&kind, &new.spec.name))?;
             }
         }
         Ok(())
@@ -113,7 +142,23 @@ impl Policy<'_> {
         if old.is_none_or(|old| old.spec.name != *name) && self.namespace(name, &['_']).is_none() {
             return Err(Denied::Name { kind: "service".to_owned(), name: name.clone() });
         }
+        if let Some(container) = service.container_name()
+            && old.and_then(|old| old.container_name()) != Some(container)
+        {
+            self.check_container_name(container)?;
+        }
         self.check_service(service).map_err(|denied| denied.within("service", name))
+    }
+
+    /// Rejects `SERVICE` and `SERVICE.SLOT` of another user's service. The container would receive
+    /// that user's `exec` and `cp`.
+    fn check_container_name(&self, name: &str) -> Result<(), Denied> {
+        let prefixes = name.match_indices('.').map(|(end, _)| &name[..end]).chain([name]);
+        let mut services = prefixes.filter_map(|prefix| self.store.service_by_name(prefix));
+        let Some(other) = services.find(|one| !self.manages_id(one.stack)) else { return Ok(()) };
+        let subject =
+            format!("container_name {name}, which refers to service {},", other.spec.name);
+        Err(Denied::Admin { subject })
     }
 
     fn check_network_write(&self, network: &Network) -> Result<(), Denied> {

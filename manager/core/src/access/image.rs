@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use shoal_proto::spec::image_name::{self, CLUSTER, DOCKER_HUB};
 use shoal_proto::v1::build_context::Source;
-use shoal_proto::v1::{BuildSpec, ImageOrigin};
+use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, TaskSpec};
 
 use super::{Denied, GrantKind, Policy};
 use crate::store::Service;
+use crate::volume::mounts;
 
 const SEPARATORS: [char; 3] = ['-', '_', '/'];
 
@@ -21,11 +22,16 @@ impl Policy<'_> {
         let repository = image_name::repository(name);
         let path = local_path(&repository).filter(|_| repository != "sha256");
         let is_affected = |service: &Arc<Service>| {
-            let is_confined =
-                || service.spec.task.iter().all(|task| self.check_task(service, task).is_ok());
-            image_name::repository(service.image()) == repository
-                && !(self.manages_id(service.stack)
-                    && (service.image().contains('@') || is_confined()))
+            let is_own = self.manages_id(service.stack);
+            // The user can make an update fail, which may restore an earlier revision.
+            let revisions = self.store.revisions(service.id).take_while(|_| is_own);
+            revisions.flat_map(|one| &one.spec.task).chain(&service.spec.task).any(|task| {
+                let is_harmless = |image: &str| {
+                    image_name::repository(image) != repository
+                        || is_own && (image.contains('@') || self.check_task(service, task).is_ok())
+                };
+                !images(task).all(is_harmless)
+            })
         };
         if path.is_some_and(|path| self.namespace(&path, &SEPARATORS).is_some())
             && !self.store.services().any(is_affected)
@@ -102,6 +108,13 @@ impl Policy<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the images that a task runs or mounts.
+fn images(task: &TaskSpec) -> impl Iterator<Item = &str> {
+    let mounted = mounts::of_task(task).filter(|mount| mount.r#type() == MountType::Image);
+    let own = task.container.iter().map(|container| container.image.as_str());
+    own.chain(mounted.map(|mount| mount.source.as_str()))
 }
 
 /// Returns the path of a repository with a trailing slash, unless it names an external registry.

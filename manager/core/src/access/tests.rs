@@ -174,6 +174,44 @@ fn equal_volume_names_do_not_cross_stacks() {
 }
 
 #[test]
+fn templates_and_container_names_do_not_resolve_to_another_stack() {
+    let cluster = &mut Cluster::default();
+    deploy_as_admin(cluster, with_volume("a_v1", "a_v1_data"));
+    for source in ["a_v{{.Task.Slot}}_data", "a_v {{- .Task.Slot}}_data"] {
+        let mut spec = stack_spec("a", &["web"]);
+        container(&mut spec, "web").mounts = mount(MountType::Volume, source);
+        assert_eq!(try_deploy(cluster, &spec, &[]), format!("volume={source}"));
+    }
+    for (name, expected) in [("web", "ok"), ("a_v1_web", "denied"), ("a_v1_web.1", "denied")] {
+        let mut spec = stack_spec("a", &["web"]);
+        container(&mut spec, "web").name = name.into();
+        assert_eq!(try_deploy(cluster, &spec, &[]), expected, "{name}");
+    }
+}
+
+#[test]
+fn automatic_rollback_cannot_restore_host_access() {
+    let (cluster, mut spec) = (&mut Cluster::default(), stack_spec("a", &["web"]));
+    let update = declared(&mut spec, "web").update.get_or_insert_default();
+    update.set_failure_action(v1::UpdateFailureAction::Rollback);
+    for (image, privileged) in [("a-old:1", true), ("app:2", false), ("app:3", false)] {
+        container(&mut spec, "web").image = image.into();
+        container(&mut spec, "web").privileged = privileged;
+        deploy_as_admin(cluster, spec.clone());
+    }
+    let service = cluster.store.service_by_name("a_web").unwrap().id;
+    let mut last = (**cluster.store.revisions(service).next_back().unwrap()).clone();
+    last.failed = true;
+    cluster.put(last);
+    // A new spec falls back to revision 2, but the spec of revision 2 falls back to revision 1.
+    for (image, grant) in [("app:4", "ok"), ("app:2", "host")] {
+        container(&mut spec, "web").image = image.into();
+        assert_needs(cluster, &spec, grant);
+    }
+    assert!(Policy::new(&cluster.store, &deployer(&[])).check_tag("a-old:1").is_err());
+}
+
+#[test]
 fn secret_reference_must_be_own_by_id_and_by_name() {
     let cluster = &mut Cluster::default();
     deploy_as_admin(cluster, with_secret(stack_spec("a", &["web"])));
@@ -229,13 +267,16 @@ fn image_tags_belong_to_their_stack() {
     let mut foreign = stack_spec("a-b", &["web", "db"]);
     container(&mut foreign, "web").image = "cluster/a-b-web:1".into();
     container(&mut foreign, "db").image = "a-shared:1".into();
+    container(&mut foreign, "db").mounts = mount(MountType::Image, "a-tools:1");
     deploy_as_admin(cluster, foreign);
     let access = deployer(&["image=ghcr.io/acme/*"]);
     let policy = Policy::new(&cluster.store, &access);
     for name in ["a", "a-web:1", "cluster/a/web", "ghcr.io/acme/app:2"] {
         assert_eq!(policy.check_tag(name), Ok(()), "{name}");
     }
-    for name in ["ab", "a-b-job", "docker.io/library/a-shared:2", "a.io/web", "a:5000/web"] {
+    for name in
+        ["ab", "a-tools", "a-b-job", "docker.io/library/a-shared:2", "a.io/web", "a:5000/web"]
+    {
         assert!(policy.check_tag(name).is_err(), "{name}");
     }
     assert_eq!(verdict(policy.check_image_use("cluster/a-b-web:0")), "image=cluster/a-b-web");

@@ -75,8 +75,9 @@ impl Policy<'_> {
     /// volume that it might expand to.
     pub(super) fn check_volume(&self, name: &str) -> Result<(), Denied> {
         let Err(foreign) = self.require_shared(GrantKind::Volume, name) else { return Ok(()) };
+        // `{{-` removes the whitespace before it.
         let (prefix, is_template) =
-            name.split_once("{{").map_or((name, false), |(text, _)| (text, true));
+            name.split_once("{{").map_or((name, false), |(text, _)| (text.trim_end(), true));
         let is_covered = |other: &str| {
             let rest = other.strip_prefix(prefix);
             rest.is_some_and(|rest| is_template || rest.is_empty() || rest.starts_with(".slot"))
