@@ -146,6 +146,14 @@ impl Scope {
         })
     }
 
+    /// Switches to the stack and service that now have these names. Returns whether they differ.
+    pub fn follow_names(&mut self, store: &Store, stack: &str, service: &str) -> bool {
+        let before = (self.stack, self.service);
+        self.stack = store.stack_by_name(stack).map(|found| found.id).or(self.stack);
+        self.service = store.service_by_name(service).map(|found| found.id).or(self.service);
+        before != (self.stack, self.service)
+    }
+
     /// Returns whether `object` satisfies all restrictions.
     #[must_use]
     pub fn contains(&self, store: &Store, object: &Object) -> bool {

@@ -49,7 +49,7 @@ impl Api {
             raft,
             frames,
             filter,
-            omit_task_specs: request.omit_task_specs,
+            request,
             index,
             frame: None,
             must_reset: false,
@@ -85,7 +85,7 @@ struct Watcher {
     raft: Raft,
     frames: Receiver<Arc<Frame>>,
     filter: Filter,
-    omit_task_specs: bool,
+    request: WatchRequest,
     /// The Raft index that the client reaches once it has received `pending`.
     index: Option<u64>,
     /// The number of the frame with that index.
@@ -98,7 +98,8 @@ impl Watcher {
     /// Determines the subjects that take the client to the latest frame.
     fn advance(&mut self) {
         let frame = Arc::clone(&self.frames.borrow_and_update());
-        let changed = self.changes_until(&frame);
+        let is_recreated = self.filter.follow_names(&frame.store, &self.request);
+        let changed = if is_recreated { None } else { self.changes_until(&frame) };
         self.must_reset = changed.is_none();
         self.pending = changed.unwrap_or_else(|| self.filter.snapshot(&frame.store)).into_iter();
         (self.index, self.frame) = (Some(frame.store.version()), Some(frame.number));
@@ -134,7 +135,7 @@ impl Watcher {
             && let Some(subject) = self.pending.next()
         {
             let event = match self.filter.matches(&frame.store, subject) {
-                true => frame.event(subject, self.omit_task_specs),
+                true => frame.event(subject, self.request.omit_task_specs),
                 false => subject.removal(),
             };
             bytes += event.encoded_len();

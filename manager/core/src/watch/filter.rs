@@ -30,6 +30,12 @@ impl Filter {
         Ok(Self { scope, kinds: kinds.collect() })
     }
 
+    /// Follows a stack or service that was created again under the name in `request`. Returns
+    /// whether the filter has changed.
+    pub fn follow_names(&mut self, store: &Store, request: &WatchRequest) -> bool {
+        self.scope.follow_names(store, &request.stack, &request.service)
+    }
+
     fn has_kind(&self, subject: Subject) -> bool {
         self.kinds.is_empty() || self.kinds.contains(&subject.kind)
     }

@@ -147,3 +147,15 @@ fn journal_rejects_evicted_and_future_indexes() {
     assert_eq!(journal.entries(2, &store).unwrap().len(), journal::MAX_ENTRIES);
     assert_eq!(journal.entries(store.version() + 1, &store), None);
 }
+
+#[test]
+fn filter_follows_a_service_that_is_created_again() {
+    let (mut old, mut new) = (Timeline::new(), Timeline::new());
+    old.put(service(1, "web", 1));
+    new.put(service(2, "web", 1));
+    let request = WatchRequest { service: "web".to_owned(), ..WatchRequest::default() };
+    let mut filter = Filter::parse(&old.cluster.store, &request).unwrap();
+    assert!(!filter.follow_names(&Store::default(), &request));
+    assert!(filter.follow_names(&new.cluster.store, &request));
+    assert_eq!(filter.snapshot(&new.cluster.store).len(), 1);
+}
