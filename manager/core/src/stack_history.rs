@@ -26,6 +26,8 @@ use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackR
 pub const MAX_REVISIONS: usize = 10;
 /// Maximum size in bytes of the source that is stored with a revision.
 pub const MAX_SOURCE_BYTES: usize = 1 << 20;
+/// The origin of a revision that was rolled back because its rollout failed.
+const FAILED_ORIGIN: &str = "failed deploy";
 
 /// The circumstances of a change to a stack.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +38,8 @@ pub struct Cause<'a> {
     pub author: Option<&'a Author>,
     /// The compose source.
     pub source: Option<&'a StackSource>,
+    /// Whether the change undoes a failed deploy.
+    pub after_failure: bool,
 }
 
 /// Adds a revision for the deploy in `changes`, unless it alters neither the stack nor its source.
@@ -62,7 +66,8 @@ pub fn record(
         && last.is_none_or(|last| snapshot::has_drifted(&last.snapshot, &before))
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let cause = Cause { origin: "changed between deploys", author: None, source };
+        let origin = if cause.after_failure { FAILED_ORIGIN } else { "changed between deploys" };
+        let cause = Cause { origin, author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
         added.push(revision(old, number, recorded, &before, cause));
@@ -81,6 +86,10 @@ pub fn record(
         }
         Some(_) => {}
         None => {
+            if let Some(last) = last.filter(|_| cause.after_failure) {
+                let origin = FAILED_ORIGIN.to_owned();
+                changes.update(context, StackRevision { origin, ..(**last).clone() });
+            }
             number += 1;
             added.push(revision(stack, number, &before, &after, cause));
         }
@@ -93,6 +102,16 @@ pub fn record(
         stack.revision = number;
     }
     Ok(undo)
+}
+
+/// Returns the revision that a rollback restores by default. It skips failed deploys, and the
+/// revisions that were restored after them.
+#[must_use]
+pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
+    let newest_first = || store.stack_revisions(stack.id).rev();
+    let mut pairs = newest_first().skip(1).zip(newest_first());
+    let found = pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);
+    found.map(|(old, _)| old.id.number)
 }
 
 /// Returns whether the deploy in `changes` only repeats the latest revision of the stack `name`.

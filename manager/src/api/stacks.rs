@@ -181,13 +181,12 @@ impl Api {
     ) -> Result<RollbackStackResponse, Status> {
         let store = self.store().await?;
         let stack = lookup::stack(&store, &request.stack).map_err(not_found)?;
-        let number = match (request.revision, stack.revision) {
-            (0, ..=1) => {
-                let message = format!("stack {} has no earlier revision", request.stack);
-                return Err(Status::failed_precondition(message));
-            }
-            (0, current) => current - 1,
-            (number, _) => number,
+        let number = match request.revision {
+            0 => stack_history::previous_revision(&store, stack).ok_or_else(|| {
+                let message = format!("stack {} has no earlier revision to restore", request.stack);
+                Status::failed_precondition(message)
+            })?,
+            number => number,
         };
         let change = StackChange::Rollback {
             target: Arc::clone(find_revision(&store, stack, number)?),
@@ -203,7 +202,8 @@ impl Api {
 
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let origin = change.origin();
-        let cause = Cause { origin: &origin, author: self.author(), source: change.source() };
+        let after_failure = matches!(change, StackChange::Rollback { after_failure: true, .. });
+        let cause = Cause { origin: &origin, author: self.author(), source: change.source(), after_failure };
         let committed = self.change(|store, context, changes| {
             let summary = change.decide(store, context, changes)?;
             let undo = stack_history::record(store, change.stack(), cause, context, changes);

@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use shoal_docker::object;
 use shoal_proto::v1::{
-    GetStackRequest, GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest,
+    GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest,
     StackRevisionSummary,
 };
 
@@ -119,12 +119,9 @@ pub(crate) struct Rollback {
 
 impl Rollback {
     pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
-        // With an explicit revision, a request that is repeated after a failover cannot undo itself.
-        let found = client.stacks.get_stack(GetStackRequest { stack: self.stack.clone() }).await?;
-        let previous = found.into_inner().stack.map_or(0, |stack| stack.revision.saturating_sub(1));
         let request = RollbackStackRequest {
             stack: self.stack,
-            revision: self.to.unwrap_or(previous),
+            revision: self.to.unwrap_or(0),
             dry_run: self.dry_run,
             ..RollbackStackRequest::default()
         };
