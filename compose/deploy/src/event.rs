@@ -118,8 +118,8 @@ impl MountNotice {
             ),
             Self::InVolume => write!(
                 f,
-                "Stored in the cluster: {list}; later local changes are not copied, unless the \
-                 mount is read-only"
+                "Stored in the cluster: {list}; later local changes are not copied while \
+                 any service can write to the path"
             ),
             Self::CopiedToVolume => write!(f, "Too large for all nodes, so copied to one: {list}"),
             Self::KeptOnNode => {

@@ -110,7 +110,8 @@ pub fn record(
 pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
     let newest_first = || store.stack_revisions(stack.id).rev();
     let mut pairs = newest_first().skip(1).zip(newest_first());
-    let found = pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);
+    let found =
+        pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);
     found.map(|(old, _)| old.id.number)
 }
 

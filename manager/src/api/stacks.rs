@@ -203,7 +203,12 @@ impl Api {
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let origin = change.origin();
         let after_failure = matches!(change, StackChange::Rollback { after_failure: true, .. });
-        let cause = Cause { origin: &origin, author: self.author(), source: change.source(), after_failure };
+        let cause = Cause {
+            origin: &origin,
+            author: self.author(),
+            source: change.source(),
+            after_failure,
+        };
         let committed = self.change(|store, context, changes| {
             let summary = change.decide(store, context, changes)?;
             let undo = stack_history::record(store, change.stack(), cause, context, changes);

@@ -52,6 +52,7 @@ pub(super) fn store_paths(
             _ if cluster.home.is_some() => continue,
             (Some(root), None) => {
                 check_not_hidden(path, &existing)?;
+                finder.check_not_renamed(path)?;
                 let seed = Seed { volume: finder.volume_name(root), path: root.to_owned() };
                 let rest = below(root, &path.path).unwrap_or_default();
                 let location = finder.volume(seed.volume.clone(), root).join(rest);
@@ -126,7 +127,9 @@ impl<S: ProjectSource> Finder<'_, S> {
     /// Returns the project paths for which the cluster has data, the most reliable match first.
     fn existing_data(&self, written: &[ProjectPath]) -> Vec<(String, Location)> {
         let mut found = Vec::new();
-        let ancestors = written.iter().flat_map(|path| Path::new(&path.path).ancestors());
+        // A relocation that failed or was rolled back leaves a volume with outdated data.
+        let movable = written.iter().filter(|path| !self.stays_on_node(&path.path));
+        let ancestors = movable.flat_map(|path| Path::new(&path.path).ancestors());
         for root in ancestors.filter_map(Path::to_str) {
             let name = self.volume_name(root);
             if self.has_volume(&name) {
@@ -148,6 +151,38 @@ impl<S: ProjectSource> Finder<'_, S> {
         found
     }
 
+    /// Returns whether services write to `path` in a node's checkout, and must continue to do so.
+    fn stays_on_node(&self, path: &str) -> bool {
+        let mut written = self.cluster.previous.iter().filter(|old| !old.read_only);
+        !self.cluster.relocates
+            && written.any(|old| {
+                !old.node_id.is_empty() && below(&absolute(self.dir, &old.path), path).is_some()
+            })
+    }
+
+    /// Returns the writable mount that the same service has at the same target.
+    fn previous_mount(&self, path: &ProjectPath) -> Option<&SourceMount> {
+        let service = &service_of(&self.stack.spec, path)?.name;
+        let mut written = self.cluster.previous.iter().filter(|old| !old.read_only);
+        written.find(|old| old.service == *service && old.target == path.target)
+    }
+
+    /// Fails if a new volume for `path` would replace the data of another path. Renaming a local
+    /// directory does not move the data in the cluster.
+    fn check_not_renamed(&self, path: &ProjectPath) -> Result<(), Errors> {
+        let old = self.previous_mount(path).filter(|old| self.location_of(old).is_some());
+        let Some(old) = old.filter(|_| !self.cluster.relocates) else { return Ok(()) };
+        let place = match old.volume.as_str() {
+            "" => format!("{} on its node", old.host_path),
+            name => format!("volume {name}"),
+        };
+        Err(Errors::from(path.diagnostic(format!(
+            "service {} has its data in {place}, and would start over with a copy of {}; mount \
+             {:?} as before, or pass --relocate-paths to leave the data behind",
+            old.service, path.path, old.path
+        ))))
+    }
+
     fn location_of(&self, old: &SourceMount) -> Option<Location> {
         let SourceMount { host_path: path, node_id, volume: name, subpath, .. } = old.clone();
         match path.is_empty() {
@@ -161,9 +196,7 @@ impl<S: ProjectSource> Finder<'_, S> {
     fn by_user(&self, path: &ProjectPath) -> Option<Location> {
         let service = &service_of(&self.stack.spec, path)?.name;
         let is_outside = below(self.dir, &path.path).is_none();
-        let mut previous = self.cluster.previous.iter().filter(|old| !old.read_only);
-        if let Some(old) = previous.find(|old| old.service == *service && old.target == path.target)
-        {
+        if let Some(old) = self.previous_mount(path) {
             // Within the project directory, another path is a deliberate change.
             return self.location_of(old).filter(|_| is_outside || old.path.starts_with('/'));
         }

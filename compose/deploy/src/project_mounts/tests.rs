@@ -153,3 +153,29 @@ fn summary_has_one_line_per_kind() {
     );
     assert!(run(&Cluster { is_single_node: true, ..cluster() }, &[web, db]).unwrap().1.is_empty());
 }
+
+#[test]
+fn data_in_use_is_left_behind_only_on_request() {
+    let previous = [SourceMount {
+        service: "shop_s0".to_owned(),
+        target: "/t".to_owned(),
+        path: "dir".to_owned(),
+        host_path: "/shop/dir".to_owned(),
+        node_id: "id1".to_owned(),
+        ..SourceMount::default()
+    }];
+    let unused = ClusterVolume {
+        name: "shop_project-dir".to_owned(),
+        state: VolumeState::Ready.into(),
+        ..ClusterVolume::default()
+    };
+    let node = Cluster { previous: &previous, records: vec![unused], ..cluster() };
+    let (same, renamed) = ([("", "./dir:/t")], [("", "./other:/t")]);
+    assert_eq!(outcomes(&node, &same), ["pinned"]);
+    let laptop = Cluster { home: None, ..node };
+    assert_eq!(outcomes(&laptop, &same), ["pinned"]);
+    assert!(run(&laptop, &renamed).is_err());
+    let relocating = Cluster { relocates: true, ..laptop };
+    assert_eq!(outcomes(&relocating, &same), ["any node"]);
+    assert_eq!(outcomes(&relocating, &renamed), ["any node"]);
+}

@@ -75,8 +75,8 @@ pub(crate) struct Deploy {
     #[arg(long, overrides_with = "build")]
     no_build: bool,
 
-    /// Use this node's project paths even if services have written to them on another node; no data
-    /// is copied
+    /// Use this machine's project paths even if services have their data elsewhere; that data is
+    /// left behind
     #[arg(long)]
     relocate_paths: bool,
 
@@ -236,7 +236,10 @@ async fn undo(
 ) -> anyhow::Result<ExitCode> {
     let revision = deployed.previous_revision;
     if revision == 0 {
-        bail!("nothing to roll back: stack {stack} is new, or this deploy did not change it");
+        bail!(
+            "nothing to roll back: stack {stack} is new, or this deploy did not change it; to \
+             undo an earlier deploy, run \"ctl stack rollback {stack}\""
+        );
     }
     let request = RollbackStackRequest {
         stack: stack.clone(),

@@ -7,8 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use shoal_docker::object;
 use shoal_proto::v1::{
-    GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest,
-    StackRevisionSummary,
+    GetStackRevisionRequest, ListStackRevisionsRequest, RollbackStackRequest, StackRevisionSummary,
 };
 
 use super::plan::{print_diff, print_plan};

@@ -83,7 +83,11 @@ impl StackVolumes {
 
     /// Returns whether `volume` belongs to the stack, by both name and label.
     fn owns(&self, volume: &Volume) -> bool {
-        self.matches_name(&volume.name) && volume.labels.get(STACK_LABEL) == Some(&self.stack)
+        // A volume that was filled from a project path has no label until a task mounts it.
+        let is_seeded = volume.name.starts_with(&format!("{}_project-", self.stack))
+            && self.names.contains(&volume.name);
+        self.matches_name(&volume.name)
+            && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }
 
     /// Returns the stack's volumes on each node, and the records of those whose node was removed.
@@ -235,6 +239,7 @@ mod tests {
         };
         let volumes = vec![
             volume("shop_db", false),
+            volume("shop_project-db", false),
             volume("shop_{{.Task.Slot}}-data", false),
             volume("media", true),
             volume("shop_kept-data", true),
@@ -258,6 +263,7 @@ mod tests {
             ("shop_old-data", None, false),
             ("shop_2_pg-data", Some("shop_2"), false),
             ("media", None, false),
+            ("shop_project-db", None, true),
         ] {
             let labels =
                 stack.iter().map(|stack| (STACK_LABEL.to_owned(), (*stack).to_owned())).collect();

@@ -50,6 +50,7 @@ pub fn check_writers(
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
             check.project_path(&service, mount, &name)?;
+            check.storage_change(&service, mount);
             let mut copies = store.copies(&name).peekable();
             let is_portable = copies.peek().is_some() && copies.all(|(_, copy)| copy.portable);
             if !mount.read_only && !is_portable {
@@ -185,6 +186,22 @@ impl Check<'_> {
                  update; use stop-first unless the application supports that",
                 service.spec.name,
                 describe(name)
+            ));
+        }
+    }
+
+    /// Warns if a volume replaces a project path on a node, or the reverse.
+    fn storage_change(&mut self, service: &Service, mount: &Mount) {
+        let Some(before) = self.store.service(service.id) else { return };
+        let replaced = mounts::of_service(before).find(|old| {
+            old.target == mount.target && old.r#type != mount.r#type && old.node_id != mount.node_id
+        });
+        if let Some(old) = replaced.filter(|old| old.is_node_local() && !old.read_only) {
+            self.warnings.push(format!(
+                "service {} now uses {} instead of {}; the data does not move",
+                service.spec.name,
+                describe(&mount.source),
+                describe(&old.source)
             ));
         }
     }

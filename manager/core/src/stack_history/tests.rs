@@ -5,7 +5,8 @@ use shoal_proto::v1::{ContainerSpec, PayloadKind, PayloadReference, PayloadSpec,
 use super::*;
 use crate::testing::{Cluster, declared, stack_spec};
 
-const CAUSE: Cause<'_> = Cause { origin: "deployed", author: None, source: None, after_failure: false };
+const CAUSE: Cause<'_> =
+    Cause { origin: "deployed", author: None, source: None, after_failure: false };
 
 fn container(spec: &mut StackSpec) -> &mut ContainerSpec {
     declared(spec, "web").task.get_or_insert_default().container.get_or_insert_default()
