@@ -13,16 +13,13 @@ use tokio::net::TcpListener;
 use crate::client::Client;
 use crate::ui::output;
 
-/// A fixed port lets bookmarks and the chosen theme survive.
-const DEFAULT_PORT: u16 = 9377;
-
 /// Options for `ctl dashboard`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ctl dashboard                         Show the cluster of the current context
   ctl -H ssh://root@node-1 dashboard    Show a remote cluster")]
 pub(crate) struct Dashboard {
-    /// Port to listen on at 127.0.0.1 [default: 9377, or a free port if it is in use]
+    /// Port to listen on at 127.0.0.1 [default: a free port]
     #[arg(short, long)]
     port: Option<u16>,
 }
@@ -30,14 +27,10 @@ pub(crate) struct Dashboard {
 pub(super) async fn run(client: &mut Client, args: Dashboard) -> anyhow::Result<ExitCode> {
     // Report a worker or a rejected token here rather than in the browser.
     client.control.get_info(GetInfoRequest {}).await?;
-    let bind = async |port: u16| {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
-        listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))
-    };
-    let listener = match bind(args.port.unwrap_or(DEFAULT_PORT)).await {
-        Err(_) if args.port.is_none() => bind(0).await?,
-        result => result?,
-    };
+    // Another user could serve a fixed port first, and leave a service worker in the browser.
+    let port = args.port.unwrap_or(0);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
     let (address, links) = (listener.local_addr()?, LoginLinks::default());
     let server = shoal_dashboard::serve_loopback(listener, client.transport(), links.clone());
     // The link is not passed to a browser, because other users can read a command line.
