@@ -4,6 +4,7 @@
 mod backup_faults;
 mod gateways;
 mod grpcurl;
+mod ingress_updates;
 mod laptop;
 mod move_faults;
 mod peer_crash;

@@ -1,7 +1,7 @@
 //! The HTTP(S) ingress, with curl, Python's HTTP client and the Pebble ACME server.
 
 mod acme;
-mod availability;
+pub(crate) mod availability;
 mod isolation;
 mod routing;
 

@@ -33,6 +33,11 @@ services:
 
 #[test]
 fn connections_survive_updates_and_agent_restarts() {
+    update_and_restart(2);
+}
+
+/// Runs `updates` rolling updates, then restarts every agent.
+pub(crate) fn update_and_restart(updates: u32) {
     let _turn = serial_guard();
     if cannot_run() {
         return;
@@ -62,7 +67,7 @@ fn connections_survive_updates_and_agent_restarts() {
     assert_no_error("start");
 
     first.must(&["ingress", "renew", "shop.lan"]);
-    for version in 1..=10 {
+    for version in 1..=updates {
         deploy(first, "shop", &stack(version));
         assert_no_error(&format!("update {version}"));
     }
@@ -79,7 +84,7 @@ fn connections_survive_updates_and_agent_restarts() {
     let upgraded = || cluster.managers[1].ingress_proxies();
     until("a new proxy runs beside the old one", upgraded, |pids| pids.len() == 2);
     assert_no_error("all agents have restarted");
-    deploy(&cluster.managers[0], "shop", &stack(11));
+    deploy(&cluster.managers[0], "shop", &stack(updates + 1));
     assert_no_error("update after the restarts");
 
     assert!(client.wait().unwrap().success());
