@@ -48,3 +48,8 @@ export async function withNodeDown(node: string, work: () => Promise<unknown>) {
     process.kill(pid, "SIGCONT");
   }
 }
+
+/** Points the cluster at a closed loopback port, so that no test can contact a public CA. */
+export function disableAcme(): Promise<string> {
+  return ctl("ingress", "update", "--acme-directory", "https://127.0.0.1:9/directory");
+}

@@ -1,13 +1,14 @@
 // The end-to-end test. Each step builds on the cluster state that the previous steps have left.
 
 import assert from "node:assert/strict";
-import { createToken, setting } from "./cluster.ts";
+import { createToken, disableAcme, setting } from "./cluster.ts";
 import { Dashboard, launchBrowser } from "./dashboard.ts";
 import { startRelay } from "./relay.ts";
 import * as access from "./steps/access.ts";
 import * as infrastructure from "./steps/infrastructure.ts";
 import * as workloads from "./steps/workloads.ts";
 
+await disableAcme();
 const relay = await startRelay(new URL(setting("TEST_URL")));
 const browser = await launchBrowser();
 const ui = await Dashboard.open(browser, relay.url);

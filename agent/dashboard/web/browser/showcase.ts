@@ -1,7 +1,7 @@
 // The stacks in the screenshots. Every image is busybox under another name.
 
 import { get } from "node:https";
-import { createToken, ctl, deploy, setting, writeFile } from "./cluster.ts";
+import { createToken, ctl, deploy, disableAcme, setting, writeFile } from "./cluster.ts";
 
 const REQUEST_INTERVAL_MS = 400;
 const IMAGES = [
@@ -79,6 +79,7 @@ function visitShop() {
 }
 
 export async function deployShowcase() {
+  await disableAcme();
   for (const image of IMAGES) await ctl("image", "tag", "busybox", image);
   writeFile("shop/password.txt", "example");
   await deploy("monitoring", MONITORING);
