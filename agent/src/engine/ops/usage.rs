@@ -78,8 +78,8 @@ impl UsageMonitor {
                 && let Some(previous) = previous.replace(Arc::clone(&sample))
             {
                 let usage = rates::between(&previous, &sample);
-                // The sample ends the interval that it describes.
-                let time = unix_seconds(SystemTime::now()) - FINE.step / 2;
+                // The sample ends the interval that it describes, even if the timer is late.
+                let time = unix_seconds(SystemTime::now() + MIN_RATE_INTERVAL) - FINE.step;
                 lock(&self.0.history).record(time, &usage);
             }
             if let Some(routes) = self.route_counters().await {
