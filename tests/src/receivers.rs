@@ -30,7 +30,7 @@ impl HttpRequest {
 pub struct HttpReceiver(Arc<Mutex<Vec<HttpRequest>>>);
 
 impl HttpReceiver {
-    /// Starts listening on `host`. Paths that start with `/broken` get the status 503.
+    /// Starts listening on `host`. Paths under `/broken` get the status 503, and `/reject` 400.
     pub fn listen(&self, host: &Host, port: u16) {
         let (listener, receiver) = (host.listen(port), self.clone());
         std::thread::spawn(move || {
@@ -54,7 +54,11 @@ impl HttpReceiver {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
         reader.read_exact(&mut body)?;
-        let status = if head.starts_with("POST /broken") { 503 } else { 204 };
+        let status = match head.split(['/', ' ']).nth(2) {
+            Some("broken") => 503,
+            Some("reject") => 400,
+            _ => 204,
+        };
         self.0.lock().unwrap().push(HttpRequest { head, body: String::from_utf8(body).unwrap() });
         write!(stream, "HTTP/1.1 {status} \r\nconnection: close\r\n\r\n")
     }

@@ -63,6 +63,9 @@ pub enum LogConfigError {
     /// A URL is malformed. The message omits the URL, which may contain a password.
     #[error("expected an HTTP or HTTPS URL, such as http://HOST:3100/loki/api/v1/push")]
     Url,
+    /// A tag or a Loki label is too long once its placeholders are replaced.
+    #[error("a log tag or label expands to more than {max} bytes", max = tag::MAX_TAG_LEN)]
+    TagTooLong,
 }
 
 impl LogConfigError {
@@ -170,6 +173,15 @@ mod tests {
                 "{driver} {name}={value}"
             );
         }
+    }
+
+    #[test]
+    fn tag_cannot_multiply_a_label() {
+        let labels = [("a".to_owned(), "x".repeat(1000))].into();
+        let context = TagContext { labels, ..TagContext::default() };
+        let placeholder = r#"{{index .ContainerLabels "a"}}"#;
+        assert!(context.expand(placeholder).is_ok());
+        assert_eq!(context.expand(&placeholder.repeat(1000)), Err(LogConfigError::TagTooLong));
     }
 
     #[test]

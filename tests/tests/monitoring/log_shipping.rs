@@ -99,6 +99,8 @@ fn gelf_fluentd_and_loki_deliver_while_another_collector_stalls() {
     agent.import_busybox();
     let refused = agent.expect_exit(125, &["run", "--log-driver", "gelf", "busybox", "true"]);
     assert!(refused.stderr.contains("needs the option gelf-address"), "{refused:?}");
+    let warned = agent.expect_exit(0, &["create", "--log-opt", "mode=blocking", "busybox"]);
+    assert!(warned.stderr.contains("log option mode has no effect"), "{warned:?}");
 
     let _stalled = agent.host.listen(5514);
     let flood = "yes $(seq 1000) | head -c 8000000";
@@ -163,4 +165,14 @@ fn loki(agent: &Agent) {
     assert_eq!([&stream["stream"]["container_name"], &stream["values"][0][1]], ["l", "y"]);
     assert_ne!(stream["values"][0], stream["values"][1], "Loki would drop the duplicate");
     assert!(!agent.log().contains("me:secret"));
+
+    run(
+        agent,
+        "-d --log-driver loki",
+        "loki-url=http://127.0.0.1:3100/reject",
+        "echo x; sleep 1000",
+    );
+    let id = agent.must(&["node", "ls", "-q"]);
+    let node = || agent.must(&["node", "inspect", "--format", "api", id.trim()]);
+    until("the node reports the loss", node, |node| node.contains("rejects lines"));
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::api::time::std_duration;
+use shoal_proto::spec::log::no_effect_reason;
 use shoal_proto::spec::signal;
 use shoal_proto::v1;
 use shoal_proto::v1::{
@@ -104,6 +105,18 @@ impl ContainerOps {
     }
 }
 
+/// Returns a warning for each log option that has no effect.
+fn log_warnings(config: &v1::ContainerConfig) -> Vec<String> {
+    let Some(log) = config.spec.as_ref().and_then(|spec| spec.log.as_ref()) else {
+        return Vec::new();
+    };
+    let warning = |name: &String| {
+        let reason = no_effect_reason(&log.name, name)?;
+        Some(format!("log option {name} has no effect: {reason}"))
+    };
+    log.options.keys().filter_map(warning).collect()
+}
+
 fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> ContainerResponse {
     response.warnings.extend(warnings);
     response
@@ -139,6 +152,7 @@ impl ContainerOps {
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
+        warnings.extend(log_warnings(&config));
         warnings.extend(self.standalone.lan_port_warning(&container).await);
         warnings.extend(mismatch);
         Ok(v1::CreateContainerResponse { id: container.id.clone(), warnings, name: config.name })

@@ -63,6 +63,7 @@ fn value_type(name: &str) -> Option<Value> {
         "syslog-tls-ca-cert" | "syslog-tls-cert" | "syslog-tls-key" => Value::File,
         "loki-tls-ca-file" | "loki-tls-cert-file" | "loki-tls-key-file" => Value::File,
         "mode" | "max-buffer-size" | "no-file" | "keep-file" => Value::Buffering,
+        "cache-disabled" | "cache-compress" => Value::Buffering,
         "gelf-tcp-max-reconnect" | "gelf-tcp-reconnect-delay" => Value::Buffering,
         "fluentd-async" | "fluentd-async-connect" | "fluentd-buffer-limit" => Value::Buffering,
         "fluentd-async-reconnect-interval" | "fluentd-write-timeout" => Value::Buffering,

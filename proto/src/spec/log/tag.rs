@@ -7,6 +7,9 @@ use super::LogConfigError;
 const PLACEHOLDERS: &str = "{{.ID}}, {{.FullID}}, {{.Name}}, {{.ImageID}}, {{.ImageFullID}}, \
     {{.ImageName}}, {{.Hostname}}, {{.DaemonName}} or {{index .ContainerLabels \"NAME\"}}";
 
+/// Maximum length of an expanded tag in bytes. A short template can repeat a large label.
+pub(super) const MAX_TAG_LEN: usize = 1024;
+
 /// The container that a log tag describes.
 #[derive(Debug, Clone, Default)]
 pub struct TagContext {
@@ -29,15 +32,20 @@ impl TagContext {
     ///
     /// # Errors
     ///
-    /// Returns an error if a placeholder is unknown or not closed.
+    /// Returns an error if a placeholder is unknown or not closed, or if the result is too long.
     pub fn expand(&self, template: &str) -> Result<String, LogConfigError> {
         let invalid = || LogConfigError::invalid(template, PLACEHOLDERS);
         let (mut text, mut rest) = (String::new(), template);
-        while let Some((before, after)) = rest.split_once("{{") {
+        while text.len() <= MAX_TAG_LEN
+            && let Some((before, after)) = rest.split_once("{{")
+        {
             let (placeholder, after) = after.split_once("}}").ok_or_else(invalid)?;
             text.push_str(before);
             text.push_str(self.value(placeholder.trim()).ok_or_else(invalid)?);
             rest = after;
+        }
+        if text.len() + rest.len() > MAX_TAG_LEN {
+            return Err(LogConfigError::TagTooLong);
         }
         Ok(text + rest)
     }

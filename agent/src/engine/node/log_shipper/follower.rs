@@ -158,7 +158,10 @@ impl Follower {
             arrived -= bytes;
             self.in_flight.pop_front();
             self.advance(end, rejected);
-            if std::mem::take(&mut self.failures) > 0 {
+            if rejected > 0 {
+                self.failures = 1;
+                self.report("the collector rejects lines; see the agent's log");
+            } else if std::mem::take(&mut self.failures) > 0 {
                 tracing::info!(container.id = %self.id, "log shipping has resumed");
                 self.shipper.set_error(&self.id, None);
             }
@@ -192,17 +195,23 @@ impl Follower {
 
     /// Reports a failure, rewinds to the cursor and returns the delay before the next attempt.
     fn fail(&mut self, error: &ShipError, phase: Phase) -> Duration {
-        let LogSource { driver, container, .. } = &*self.source;
+        let driver = &self.source.driver;
         if self.failures == 0 {
             tracing::warn!(container.id = %self.id, %driver, %error, "cannot ship logs; retrying");
         }
         if phase == Phase::Running {
-            self.shipper.set_error(&self.id, Some(format!("{container} ({driver}): {error}")));
+            self.report(&error.to_string());
         }
         self.shipper.count(driver, |counters| counters.failures += 1);
         self.rewind();
         self.failures = self.failures.saturating_add(1);
         MAX_RETRY_INTERVAL.min(MIN_RETRY_INTERVAL * 2u32.saturating_pow(self.failures - 1))
+    }
+
+    /// Passes an error to the managers, which raise an alert if no delivery follows.
+    fn report(&self, error: &str) {
+        let LogSource { driver, container, .. } = &*self.source;
+        self.shipper.set_error(&self.id, Some(format!("{container} ({driver}): {error}")));
     }
 
     fn rewind(&mut self) {
