@@ -61,6 +61,7 @@ export async function deployerLimits(ui: Dashboard) {
   await ui.visit("/stacks/queue/source");
   await ui.sees("exec sleep 3600");
   await ui.button("Remove").click();
+  await ui.sees("deletes its logs and anonymous volumes", ui.dialog);
   await ui.field("Type queue to confirm").fill("queue");
   await ui.confirm("Remove");
   await ui.row("shop").waitFor();

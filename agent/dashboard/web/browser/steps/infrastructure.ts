@@ -56,7 +56,8 @@ export async function drain(ui: Dashboard) {
   await ui.sees(/^Drained$/);
   await ui.button("Activate").click();
   await ui.confirm("Activate");
-  await ui.sees(/^Ready$/);
+  // The status is not "Ready" if the test machine's disk raises an alert.
+  await ui.button("Drain").waitFor();
 }
 
 export async function loseConnection(ui: Dashboard, relay: Awaited<ReturnType<typeof startRelay>>) {

@@ -65,7 +65,8 @@ export async function scale(ui: Dashboard) {
   await ui.dialog.getByRole("combobox").fill("service web");
   await ui.page.keyboard.press("Enter");
   await ui.button("Scale").click();
-  await ui.field("Replicas").fill("3");
+  await ui.field("Replicas").waitFor();
+  await ui.page.keyboard.type("3");
   await ui.confirm("Scale");
   await ui.sees("3 / 3");
   await ui.link("Settings").click();

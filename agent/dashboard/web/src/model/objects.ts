@@ -1,6 +1,6 @@
 // Naming, sorting and filtering of API objects.
 
-import type { ClusterVolume, Task } from "@/generated";
+import { type ClusterVolume, type Service, type Task, VolumeReplicas } from "@/generated";
 import { shortId } from "./format";
 
 const collator = new Intl.Collator("en", { numeric: true });
@@ -39,4 +39,29 @@ export function volumeUsers({ users }: ClusterVolume): string[] {
 /** Returns the name that selects a volume in backup calls. */
 export function volumeReference({ name, nodeName, perNode }: ClusterVolume): string {
   return perNode ? `${name}@${nodeName}` : name;
+}
+
+export function isHostPath({ name }: ClusterVolume): boolean {
+  return name.startsWith("/");
+}
+
+/**
+ * Names the volumes that a service writes to without `x-shoal-replicas`. The choice in a scale
+ * request applies only to the `undecided` volumes. All replicas use the `shared` volumes.
+ */
+export function replicaVolumes(service: Service, volumes: readonly ClusterVolume[]) {
+  const mounts = service.spec?.task?.container?.mounts ?? [];
+  const result = { undecided: [] as string[], shared: [] as string[] };
+  for (const volume of volumes) {
+    if (!volumeUsers(volume).includes(nameOf(service))) continue;
+    const own = mounts.filter(({ source }) => source === volume.name || source === volume.source);
+    const isSettled = own.every(
+      ({ readOnly, replicas }) => readOnly || replicas !== VolumeReplicas.UNSPECIFIED,
+    );
+    if (own.length > 0 && isSettled) continue;
+    if (isHostPath(volume) || volume.replicas === VolumeReplicas.SHARED)
+      result.shared.push(volume.name);
+    else if (volume.replicas === VolumeReplicas.UNSPECIFIED) result.undecided.push(volume.name);
+  }
+  return result;
 }

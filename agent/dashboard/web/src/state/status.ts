@@ -164,14 +164,16 @@ export function stackStatus(stack: Stack): Status {
 export function nodeStatus(node: Node): Status {
   if (node.status?.state === NodeState.DOWN) return status("bad", "Down");
   if (node.status?.state !== NodeState.READY) return status("warning", "Unknown");
+  if (node.spec?.availability === NodeAvailability.DRAIN) {
+    return tasksOfNode(node.id).some(isRunning)
+      ? status("busy", "Draining")
+      : status("neutral", "Drained");
+  }
   const [alert] = alertsAbout(node.id);
   if (alert) return alertStatus(alert);
   if (node.status.unschedulableReason) return status("warning", "Unschedulable");
   if (node.spec?.availability === NodeAvailability.PAUSE) return status("neutral", "Paused");
-  if (node.spec?.availability !== NodeAvailability.DRAIN) return status("good", "Ready");
-  return tasksOfNode(node.id).some(isRunning)
-    ? status("busy", "Draining")
-    : status("neutral", "Drained");
+  return status("good", "Ready");
 }
 
 export function nodeRole(node: Node): string {

@@ -10,13 +10,15 @@ export interface ButtonStyle {
 
 type ButtonProps = ButtonStyle & Omit<ComponentProps<"button">, "icon"> & { busy?: boolean };
 
-export function Button({ icon: Icon, variant, busy, disabled, children, ...props }: ButtonProps) {
+export function Button({ icon: Icon, variant, busy, onClick, children, ...props }: ButtonProps) {
   return (
     <button
       type="button"
       class="button"
       data-variant={variant}
-      disabled={busy || disabled}
+      // A disabled button would lose the keyboard focus.
+      aria-disabled={busy}
+      onClick={busy ? (event) => event.preventDefault() : onClick}
       {...props}
     >
       {busy ? <LoaderCircleIcon class="spin" /> : Icon && <Icon />}

@@ -1,4 +1,4 @@
-import type { StackPlan, TaskPlan } from "@/generated";
+import { DiffAction, type StackPlan, type TaskPlan } from "@/generated";
 import { plural } from "@/model/format";
 import { Card } from "@/ui/Card";
 import { Notice, Notices } from "@/ui/states";
@@ -12,6 +12,16 @@ const COLUMNS: Column<TaskPlan>[] = [
   { title: "To stop", kind: "number", cell: ({ stop }) => stop.length || null },
 ];
 
+export function RemovalNotice({ services }: { services: string[] }) {
+  if (services.length === 0) return null;
+  return (
+    <Notice tone="bad" title={`This removes ${services.join(", ")}`}>
+      Removing a service deletes its logs and anonymous volumes. Most databases keep their data in
+      an anonymous volume unless you mount another. Named volumes and host paths are kept.
+    </Notice>
+  );
+}
+
 export function PlanView({ plan }: { plan: StackPlan }) {
   const unschedulable = plan.tasks
     .filter((tasks) => tasks.unschedulable > 0)
@@ -19,8 +29,12 @@ export function PlanView({ plan }: { plan: StackPlan }) {
       (tasks) =>
         `${plural(tasks.unschedulable, "task")} of ${tasks.service} cannot be scheduled: ${tasks.unschedulableReason}`,
     );
+  const removed = plan.changes.filter(
+    ({ kind, action }) => kind === "service" && action === DiffAction.REMOVE,
+  );
   return (
     <>
+      <RemovalNotice services={removed.map(({ name }) => name)} />
       <Notices tone="bad" messages={unschedulable} />
       <Notices tone="warning" messages={plan.warnings} />
       {plan.orphanedServices.length > 0 && (

@@ -41,6 +41,7 @@ export function ProjectEditor({ project, diagnostics, onChange }: ProjectEditorP
         required
         hint="A file that the compose file uses, such as .env or nginx.conf."
       />
+      <p>Files that you add to a read-only mounted directory replace all of its deployed files.</p>
     </FormDialog>
   );
 

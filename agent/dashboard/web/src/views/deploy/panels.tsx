@@ -2,6 +2,7 @@
 
 import { CircleAlertIcon, CircleCheckIcon, TriangleAlertIcon } from "lucide-preact";
 import { type ComposeProject, DiagnosticSeverity, type ProjectDiagnostic } from "@/generated";
+import { plural } from "@/model/format";
 import { isAdmin, user } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Checkbox, InputField, TextField } from "@/ui/fields";
@@ -18,7 +19,7 @@ export function DeploySettings({
   onChange: (change: Partial<Draft>) => void;
 }) {
   const hint = isAdmin()
-    ? "Defaults to the name in the compose file."
+    ? "Required, unless the compose file has a top-level name."
     : `Your role allows: ${user.value?.access?.stacks.join(", ")}`;
   const toggle = (name: keyof Draft["options"]) => ({
     checked: options[name],
@@ -84,7 +85,7 @@ export function Problems({
   );
 }
 
-/** Edits the interpolation variables that were stored with the stack. */
+/** Edits the variables that were stored with the stack. They start hidden, as some are secrets. */
 export function Variables({
   project,
   onChange,
@@ -97,17 +98,26 @@ export function Variables({
   if (names.length === 0) return null;
   return (
     <Card title="Variables" padded>
-      {names.map((name) => (
-        <TextField
-          key={name}
-          label={name}
-          rows={1}
-          value={variables[name]}
-          onInput={(event) =>
-            onChange({ ...project, variables: { ...variables, [name]: event.currentTarget.value } })
-          }
-        />
-      ))}
+      <details>
+        <summary>Show {plural(names.length, "value")}</summary>
+        <div class="column">
+          <small>These values override an .env file.</small>
+          {names.map((name) => (
+            <TextField
+              key={name}
+              label={name}
+              rows={1}
+              value={variables[name]}
+              onInput={(event) =>
+                onChange({
+                  ...project,
+                  variables: { ...variables, [name]: event.currentTarget.value },
+                })
+              }
+            />
+          ))}
+        </div>
+      </details>
     </Card>
   );
 }

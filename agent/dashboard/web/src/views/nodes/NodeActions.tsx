@@ -63,11 +63,12 @@ function DrainDialog({ node }: { node: Node }) {
             )}
             {pinnedServices.length > 0 && (
               <Notice tone="bad" title="These services cannot leave the node and will stop">
-                {pinnedServices.join(", ")}. Move their volumes first to keep them running.
+                {pinnedServices.join(", ")}. If a named volume holds a service here, move the volume
+                first.
               </Notice>
             )}
             {anonymousVolumeTasks.length > 0 && (
-              <Notice tone="warning" title="These tasks leave their anonymous volumes behind">
+              <Notice tone="bad" title="These tasks lose the data in their anonymous volumes">
                 {anonymousVolumeTasks.join(", ")}
               </Notice>
             )}

@@ -4,7 +4,7 @@ import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import { UpdateOrder, VolumeReplicas } from "@/generated";
 import { plural, shortImage } from "@/model/format";
-import { nameOf, volumeUsers } from "@/model/objects";
+import { nameOf, replicaVolumes } from "@/model/objects";
 import { cluster, type LiveService } from "@/state/cluster";
 import { isJob } from "@/state/status";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -25,7 +25,7 @@ export function ServiceActions({ service }: { service: LiveService }) {
         <DialogButton
           variant="primary"
           icon={ScalingIcon}
-          dialog={<ScaleDialog name={nameOf(service)} current={Number(mode.value.replicas)} />}
+          dialog={<ScaleDialog service={service} current={Number(mode.value.replicas)} />}
         >
           Scale
         </DialogButton>
@@ -34,14 +34,10 @@ export function ServiceActions({ service }: { service: LiveService }) {
   );
 }
 
-function ScaleDialog({ name, current }: { name: string; current: number }) {
+function ScaleDialog({ service, current }: { service: LiveService; current: number }) {
+  const name = nameOf(service);
   const [replicas, setReplicas] = useState(current);
-  const needsVolumeChoice =
-    replicas > 1 &&
-    cluster.volumes.list.some(
-      (volume) =>
-        volume.replicas === VolumeReplicas.UNSPECIFIED && volumeUsers(volume).includes(name),
-    );
+  const { undecided, shared } = replicaVolumes(service, replicas > 1 ? cluster.volumes.list : []);
   const scale: SubmitHandler = async (field) => {
     const { warnings } = await api.control.scaleService({
       service: name,
@@ -54,7 +50,7 @@ function ScaleDialog({ name, current }: { name: string; current: number }) {
     <FormDialog
       title={`Scale ${name}`}
       submitLabel="Scale"
-      destructive={replicas === 0 && current > 0}
+      destructive={(replicas === 0 && current > 0) || shared.length > 0}
       onSubmit={scale}
     >
       <InputField
@@ -63,14 +59,21 @@ function ScaleDialog({ name, current }: { name: string; current: number }) {
         min={0}
         required
         defaultValue={current}
+        onFocus={(event) => event.currentTarget.select()}
         onInput={(event) => setReplicas(event.currentTarget.valueAsNumber)}
       />
-      {needsVolumeChoice && (
+      {shared.length > 0 && (
+        <Notice tone="bad" title={`All replicas will write to ${shared.join(", ")}`}>
+          This corrupts most databases. To give each replica its own data, use a named volume with{" "}
+          <code>x-shoal-replicas: separate</code>.
+        </Notice>
+      )}
+      {undecided.length > 0 && (
         <SelectField
           label="Volumes"
           name="volumes"
           required
-          hint="Most databases corrupt their data if two replicas share it."
+          hint={`Applies to ${undecided.join(", ")}. Sharing a volume corrupts most databases.`}
         >
           <option value="">Choose…</option>
           <option value={VolumeReplicas.SEPARATE}>Each new replica gets an empty volume</option>
@@ -81,7 +84,8 @@ function ScaleDialog({ name, current }: { name: string; current: number }) {
         <Notice tone="warning">
           {replicas === 0
             ? "This stops all tasks. The service is unavailable until you scale it up."
-            : `This stops ${plural(current - replicas, "task")}.`}
+            : `This stops ${plural(current - replicas, "task")}.`}{" "}
+          Files written outside volumes are lost.
         </Notice>
       )}
     </FormDialog>

@@ -3,13 +3,12 @@ import { navigate } from "wouter-preact/use-browser-location";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
 import type { Stack } from "@/generated";
-import { plural } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { servicesOfStack } from "@/state/cluster";
 import { FormDialog } from "@/ui/Dialog";
 import { InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
-import { PlanView } from "@/views/deploy/PlanView";
+import { PlanView, RemovalNotice } from "@/views/deploy/PlanView";
 import { showRollout } from "@/views/deploy/Rollout";
 
 export function RemoveStackDialog({ stack }: { stack: Stack }) {
@@ -29,11 +28,10 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
       onSubmit={remove}
     >
       <p>
-        This stops {plural(servicesOfStack(stack.id).length, "service")} and deletes the stack's
-        containers, networks, secrets, configs and revisions, including the stored compose source.
-        It cannot be undone.
+        This deletes the stack's containers, networks, secrets, configs and revisions, including the
+        stored compose source. It cannot be undone.
       </p>
-      <p>Named volumes keep their data.</p>
+      <RemovalNotice services={servicesOfStack(stack.id).map(nameOf)} />
       <InputField
         label={`Type ${name} to confirm`}
         value={typed}

@@ -7,7 +7,7 @@ import {
   VolumePhase,
 } from "@/generated";
 import { sentenceCase } from "@/model/format";
-import { nameOf, volumeUsers } from "@/model/objects";
+import { isHostPath, nameOf, volumeUsers } from "@/model/objects";
 import { cluster } from "@/state/cluster";
 import { runningOperation, volumeStatus } from "@/state/status";
 import { canManage, isAdmin } from "@/state/user";
@@ -42,9 +42,8 @@ export function VolumePage({ id }: { id: string }) {
   const volume = cluster.volumes.get(id);
   if (!volume) return <NotFound what="This volume" />;
   const { stack, policy } = declarationOf(volume);
-  const isHostPath = volume.name.startsWith("/");
 
-  const actions = !isHostPath && !runningOperation(volume) && (
+  const actions = !isHostPath(volume) && !runningOperation(volume) && (
     <>
       {isAdmin() && !volume.perNode && (
         <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
@@ -98,7 +97,7 @@ export function VolumePage({ id }: { id: string }) {
           />
         </Property>
       </Properties>
-      {!isHostPath && canManage(stack) && (
+      {!isHostPath(volume) && canManage(stack) && (
         <Card title="Backups">
           {policy ? (
             <Snapshots volume={volume} />
