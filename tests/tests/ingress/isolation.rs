@@ -5,7 +5,7 @@ use std::process::Command;
 
 use shoal_tests::{Agent, Output, serial_guard, until};
 
-use super::{Curl, cannot_run, deploy, internal_ca, until_contains, until_listed};
+use super::{Curl, cannot_run, deploy, internal_ca, try_deploy, until_contains, until_listed};
 
 const STACK: &str = "networks: {default: {ipam: {config: [{subnet: 10.77.0.0/24}]}}}
 services:
@@ -37,6 +37,9 @@ fn proxy_is_confined_and_runs_only_while_routes_exist() {
     assert!(agent.ingress_proxies().is_empty());
     deploy(&agent, "shop", STACK);
     until_listed(&agent, "port 80 is used by");
+    let changed = STACK.replace("shop.lan:8000", "[shop.lan:8000, www.shop.lan:8000]");
+    let deployed = try_deploy(&agent, "shop", &changed);
+    assert!(deployed.stderr.contains("port 80 is used by"), "{deployed:?}");
     let curl = Curl { from: host, to: host, ca: &internal_ca(&agent) };
     curl.expect("https://shop.lan", "HTTP/2 200");
     drop(web_server);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use shoal_docker::object;
-use shoal_proto::v1::{CertificateStatus, ListRoutesRequest, RouteStatus, RouteTls};
+use shoal_proto::v1::{CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteStatus, RouteTls};
 
 use crate::client::Client;
 use crate::command::ListArgs;
@@ -39,11 +39,30 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
     let request = ListRoutesRequest { stack: args.stack.unwrap_or_default() };
     let listed = client.ingress.list_routes(request).await?.into_inner();
     args.list.print(TABLE, &listed.routes.iter().map(row).collect::<Vec<_>>(), &listed.routes)?;
+    print_failures(&listed);
+    Ok(())
+}
+
+/// Explains why URLs of a stack that was just deployed do not work yet. Prints nothing if the
+/// routes cannot be listed, because the deploy has succeeded.
+pub(crate) async fn report_routes(client: &mut Client, stack: String) {
+    let Ok(listed) = client.ingress.list_routes(ListRoutesRequest { stack }).await else { return };
+    print_failures(listed.get_ref());
+    let is_pending = |status: &RouteStatus| {
+        let certificate = status.certificate.as_ref();
+        status.route.as_ref().is_some_and(|route| route.tls() != RouteTls::None)
+            && certificate.is_none_or(|one| one.not_after.is_none() && one.failures == 0)
+    };
+    if listed.get_ref().routes.iter().any(is_pending) {
+        output::note("Certificates are pending; \"ctl ingress ls\" shows the result");
+    }
+}
+
+fn print_failures(listed: &ListRoutesResponse) {
     let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
     let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
     let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));
     output::warnings(&failures.into_iter().chain(nodes).collect::<Vec<_>>());
-    Ok(())
 }
 
 fn failure(certificate: &CertificateStatus) -> Option<String> {

@@ -19,6 +19,7 @@ use super::rollout::{WaitArgs, print_changes};
 use super::variables::is_on;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
+use crate::command::ingress::report_routes;
 use crate::ui::confirm::confirm;
 use crate::ui::output;
 use crate::ui::rollout_progress::RolloutFailed;
@@ -221,6 +222,11 @@ pub(super) async fn run(
         }
         Ok(code) if code == ExitCode::SUCCESS => {
             deployed.urls.iter().try_for_each(output::line)?;
+            // An unchanged deploy saves the round trip.
+            let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
+            if !is_unchanged && !deployed.urls.is_empty() {
+                report_routes(client, stack.spec.name).await;
+            }
             Ok(code)
         }
         waited => waited,
