@@ -135,4 +135,7 @@ fn check_settings(agent: &Agent, curl: Curl<'_>) {
     curl.expect("-H X-Forwarded-For:203.0.113.1 https://shop.lan:8443/office", "HTTP/2 200");
     curl.expect("http://shop.lan/", "Location: https://shop.lan:8443/");
     curl.expect("https://shop.lan/", "Failed to connect");
+    agent.must(&["ingress", "update", "--http-port=8080"]);
+    curl.expect("http://shop.lan:8080/", "Location: https://shop.lan:8443/");
+    curl.expect("-H Host:shop.lan http://balancer:8080/", "Location: https://shop.lan/");
 }

@@ -81,8 +81,9 @@ fn set<T: Default + PartialEq>(map: &mut BTreeMap<String, T>, key: &str, value: 
 }
 
 fn settings(settings: &IngressSettings) -> Change {
-    let [_, https_port] = settings.ports();
+    let [http_port, https_port] = settings.ports();
     Change::Settings(Settings {
+        http_port,
         https_port,
         trusted_proxies: settings
             .trusted_proxies

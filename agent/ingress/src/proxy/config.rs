@@ -51,6 +51,8 @@ pub enum Change {
 /// Settings for all routes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Settings {
+    /// The port of the HTTP listener. 0 means 80.
+    pub http_port: u16,
     /// The port to which HTTP requests are redirected. 0 means 443.
     pub https_port: u16,
     /// The peers whose `X-Forwarded-*` headers are accepted.

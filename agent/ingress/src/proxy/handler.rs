@@ -35,7 +35,8 @@ struct Exchange<'a> {
     origin: Origin,
     route: Arc<ActiveRoute>,
     balancer: Option<Arc<Balancer>>,
-    https_port: u16,
+    /// The HTTP and HTTPS ports.
+    ports: [u16; 2],
     is_logged: bool,
 }
 
@@ -80,7 +81,7 @@ async fn route(connection: &Connection, request: Request<Incoming>) -> Outcome {
             authority,
             origin: Origin::of(connection, &head.headers, &state.settings.trusted_proxies),
             balancer: state.services.get(&route.config.service).cloned(),
-            https_port: state.settings.https_port,
+            ports: [state.settings.http_port, state.settings.https_port],
             is_logged: state.settings.access_log || route.config.access_log,
             route,
         }
@@ -99,7 +100,7 @@ impl Exchange<'_> {
         if config.tls && !self.origin.is_https {
             let (host, path, query) =
                 (self.authority.host(), head.uri.path(), query(&head.uri, '?'));
-            let location = match self.https_port {
+            let location = match self.public_https_port() {
                 0 | 443 => format!("https://{host}{path}{query}"),
                 port => format!("https://{host}:{port}{path}{query}"),
             };
@@ -115,6 +116,14 @@ impl Exchange<'_> {
             Some(target) => self.redirect_to(target, &head.uri),
             None => self.forward(head, RequestBody::new(body, config.max_body)?).await,
         }
+    }
+
+    /// Returns the port for a redirect to HTTPS. If a request for port 80 arrives at another port,
+    /// a router or load balancer forwards the standard ports.
+    fn public_https_port(&self) -> u16 {
+        let [http, https] = self.ports;
+        let is_for_port_80 = matches!(self.authority.port_u16(), None | Some(80));
+        if is_for_port_80 && !matches!(http, 0 | 80) { 443 } else { https }
     }
 
     /// Returns the path after the route's prefix, without leading slashes.

@@ -25,7 +25,9 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const MAX_STREAMS: u32 = 128;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Detecting a lost node takes two intervals. That must be less than the default response timeout,
+/// or requests to the node's tasks time out instead of being retried.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a client may keep its connection after the proxy starts to shut down. Responses in
 /// this time ask it to reconnect, which is safer than closing a connection that it is about to use.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);

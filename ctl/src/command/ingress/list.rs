@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use shoal_docker::object;
-use shoal_proto::v1::{CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteStatus, RouteTls};
+use shoal_proto::v1::{
+    CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteStatus, RouteTls,
+};
 
 use crate::client::Client;
 use crate::command::ListArgs;
