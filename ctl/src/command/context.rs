@@ -25,7 +25,7 @@ pub(crate) enum Command {
     /// Select the context for later commands
     Use {
         /// Name of the context; "default" is the agent on this machine
-        #[arg(value_name = "CONTEXT")]
+        #[arg(value_name = "NAME")]
         name: String,
     },
     /// List contexts
@@ -40,7 +40,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         force: bool,
         /// Names of the contexts
-        #[arg(required = true, value_name = "CONTEXT")]
+        #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
 }
