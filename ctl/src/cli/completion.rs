@@ -183,8 +183,9 @@ fn value(arg: &Arg, name: &str) -> Candidates {
         "NAME" if arg.get_long() == Some("context") => Candidates::Names("CONTEXT".to_owned()),
         "FILTER" => Candidates::Words(keys(arg)),
         "NETWORK" if !arg.is_positional() => Candidates::Names(NETWORK_MODE.to_owned()),
-        "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE"
-        | "NAME" => Candidates::Names(kind.to_owned()),
+        "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
+            Candidates::Names(kind.to_owned())
+        }
         "VOLUMES-FROM" | "LINK" => Candidates::Names("CONTAINER".to_owned()),
         "SERVICE=REPLICA" => Candidates::Names(SERVICE_SCALE.to_owned()),
         "LIKE" => Candidates::Names("SERVICE".to_owned()),

@@ -359,7 +359,8 @@ impl<'a> Update<'a> {
     /// Publishes the settings or a certificate of the HTTP ingress.
     fn http_ingress(&mut self, key: Key) {
         let change = self.store.object(key).as_ref().and_then(discovery::http_ingress);
-        self.publish(key, change, BTreeSet::from([Topic::Published]).into());
+        let topics: BTreeSet<Topic> = change.iter().map(|_| Topic::Published).collect();
+        self.publish(key, change, topics.into());
     }
 
     /// Updates the address holder for `key` and returns the previous value.
