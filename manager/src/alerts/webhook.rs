@@ -32,7 +32,10 @@ impl From<reqwest::Error> for WebhookError {
 }
 
 fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| root_cause(source))
+    match error.source() {
+        Some(source) => root_cause(source),
+        None => error.to_string(),
+    }
 }
 
 pub(crate) fn parse_url(text: &str) -> Result<Url, WebhookError> {

@@ -38,7 +38,10 @@ pub(super) enum ShipError {
 }
 
 fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| root_cause(source))
+    match error.source() {
+        Some(source) => root_cause(source),
+        None => error.to_string(),
+    }
 }
 
 /// A log line, or a part of a long line.
