@@ -24622,7 +24622,7 @@ pub struct RollbackStackRequest {
     /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
-    /// Revision to restore. Defaults to the revision before the latest.
+    /// Revision to restore. Defaults to the previous revision, skipping failed deploys.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// Fail with ABORTED unless this is the stack's latest revision.
