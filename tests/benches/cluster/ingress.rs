@@ -10,7 +10,7 @@ use shoal_tests::{Agent, BackgroundProcess};
 
 const LOAD_SECONDS: &str = "3";
 
-const BACKEND: &str = "events { worker_connections 4096; }
+const BACKEND: &str = "user root; events { worker_connections 4096; }
 http { access_log off; keepalive_requests 100000000; server { listen 8000; return 200 'hello'; } }";
 
 const NGINX: &str = "daemon off; worker_processes auto; pid DIR/nginx.pid; error_log stderr;
