@@ -43,7 +43,7 @@ const CADDY: &str = "{
 }";
 
 const TRAEFIK: &str = "http:
-  routers: {web: {rule: 'Host(`bench.test`)', service: web, tls: {}}}
+  routers: {web: {rule: 'Host(`localhost`)', service: web, tls: {}}}
   services: {web: {loadBalancer: {servers: [{url: 'http://BACKEND:8000'}]}}}
 tls: {stores: {default: {defaultCertificate: {certFile: DIR/cert.pem, keyFile: DIR/key.pem}}}}";
 
@@ -67,8 +67,8 @@ pub(crate) fn measure(runs: usize) {
     let agent = Agent::start();
     agent.import_packed("nginx");
     let _ = agent.file("backend.conf", BACKEND);
-    deploy(&agent, "bench", "[{host: bench.test, port: 8000, tls: internal}]");
-    wait("the ingress", || answers(&agent, "https://127.0.0.1", "bench.test"));
+    deploy(&agent, "bench", "[{host: localhost, port: 8000, tls: internal}]");
+    wait("the ingress", || answers(&agent, "https://localhost", "localhost"));
     let mut report = Report::with_peer(runs, "peer");
     let proxy = processes(&["shoal-ingress", agent.dir().to_str().unwrap()]);
     report.add("ingress, idle RSS, MB", vec![rss_megabytes(&proxy)], None, "<= 15");
@@ -143,8 +143,8 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
     let shell = |script: &str| agent.host.run("sh", &["-c", script]);
     let dir = agent.dir().to_str().unwrap();
     shell(&format!(
-        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench.test \
-         -addext subjectAltName=DNS:bench.test,IP:127.0.0.1 -keyout {dir}/key.pem -out {dir}/cert.pem"
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
+         -addext subjectAltName=DNS:localhost,IP:127.0.0.1 -keyout {dir}/key.pem -out {dir}/cert.pem"
     ));
     let backend = agent.must(&[
         "inspect",
@@ -169,7 +169,7 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
         // The PID namespace ends the worker processes together with their parent.
         let line = format!("--pid --fork --kill-child env HOME={dir} {name} {args}");
         let process = agent.host.start("unshare", &line.split(' ').collect::<Vec<_>>());
-        wait(name, || answers(agent, &format!("https://127.0.0.1:{port}"), "bench.test"));
+        wait(name, || answers(agent, &format!("https://localhost:{port}"), "localhost"));
         peers.push(Peer { name, port, target, _process: process });
     }
     peers
@@ -177,14 +177,14 @@ fn start_peers(agent: &Agent) -> Vec<Peer> {
 
 /// Returns the [`FIGURES`] for 64 concurrent HTTPS requests.
 fn load(agent: &Agent, port: u16) -> [f64; 4] {
-    let url = format!("https://127.0.0.1:{port}/");
+    let url = format!("https://localhost:{port}/");
     let script = agent.file(
         "wrk.lua",
         "function done(run, latency) print(run.requests / run.duration * 1e6, latency:percentile(99) / 1e3) end",
     );
     let wrk = agent.host.run(
         "wrk",
-        &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: bench.test", "-s", &script, &url],
+        &["-t1", "-c64", "-d", LOAD_SECONDS, "-H", "Host: localhost", "-s", &script, &url],
     );
     assert!(!wrk.contains("Non-2xx"), "{wrk}");
     let (rate, p99) = wrk.lines().last().and_then(|line| line.split_once('\t')).unwrap();
@@ -198,7 +198,7 @@ fn load(agent: &Agent, port: u16) -> [f64; 4] {
             "-D",
             LOAD_SECONDS,
             "-H",
-            ":authority: bench.test",
+            ":authority: localhost",
             "--log-file",
             &log,
             &url,
