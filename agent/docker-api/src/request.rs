@@ -1,0 +1,10 @@
+//! Extractors for query strings and request bodies.
+
+mod document;
+mod lenient;
+mod query;
+mod upload;
+
+pub(crate) use self::document::Document;
+pub(crate) use self::query::{Query, parse_time};
+pub(crate) use self::upload::upload;

@@ -1,0 +1,122 @@
+//! JSON request bodies of bounded size.
+
+use std::time::Duration;
+
+use axum::extract::{FromRequest, Request};
+use http::StatusCode;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::lenient::Lenient;
+use crate::error::{ApiError, Result};
+use crate::response::Json;
+
+const MAX_BYTES: usize = 4 << 20;
+/// Maximum number of values. A parsed value takes far more memory than its two bytes of JSON.
+const MAX_VALUES: usize = 200_000;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A parsed JSON body. An empty body is `null`.
+#[derive(Debug)]
+pub(crate) struct Document(pub(crate) Value);
+
+impl Document {
+    pub(crate) fn parse(json: &[u8]) -> Result<Self> {
+        if json.trim_ascii().is_empty() {
+            return Ok(Self(Value::Null));
+        }
+        if json.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
+            return Err(too_large());
+        }
+        serde_json::from_slice(json).map(Self).map_err(invalid)
+    }
+
+    /// Decodes the document with the rules of [`Lenient`].
+    pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T> {
+        T::deserialize(Lenient(&self.0)).map_err(invalid)
+    }
+
+    /// Fails with 501 if any of the `(path, alternative)` fields has a non-zero value.
+    ///
+    /// A path such as `HostConfig.Mounts.ClusterOptions` applies to every element of a list, and
+    /// `*` matches every key of a map.
+    pub(crate) fn refuse(&self, fields: &[(&str, &str)]) -> Result<()> {
+        match fields.iter().find(|(path, _)| is_set(&self.0, path)) {
+            Some((path, alternative)) => Err(ApiError::unsupported(path, alternative)),
+            None => Ok(()),
+        }
+    }
+}
+
+fn is_set(value: &Value, path: &str) -> bool {
+    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
+    match value {
+        Value::Array(items) => items.iter().any(|item| is_set(item, path)),
+        Value::Object(fields) => fields.iter().any(|(key, value)| {
+            (matches!(name, "" | "*") || key.eq_ignore_ascii_case(name)) && is_set(value, rest)
+        }),
+        _ if !path.is_empty() => false,
+        Value::Null => false,
+        Value::Bool(value) => *value,
+        Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::String(text) => !text.is_empty(),
+    }
+}
+
+fn invalid(error: serde_json::Error) -> ApiError {
+    ApiError::bad_request(format!("invalid JSON: {error}"))
+}
+
+fn too_large() -> ApiError {
+    let message = format!("the JSON body exceeds {} MiB or {MAX_VALUES} values", MAX_BYTES >> 20);
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+}
+
+impl<S: Sync> FromRequest<S> for Document {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self> {
+        let body = Limited::new(request.into_body(), MAX_BYTES).collect();
+        match tokio::time::timeout(BODY_TIMEOUT, body).await {
+            Ok(Ok(body)) => Self::parse(&body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+            Ok(Err(error)) => {
+                Err(ApiError::bad_request(format!("cannot read the request body: {error}")))
+            }
+            Err(_) => Err(ApiError::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out reading the request body",
+            )),
+        }
+    }
+}
+
+impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self> {
+        <Document as FromRequest<S>>::from_request(request, state).await?.decode().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_only_fields_with_a_non_zero_value() {
+        let json =
+            br#"{"a":{"zero":{"n":0,"s":"","l":[]},"list":[{},{"x":1}],"map":{"k":{"x":true}}}}"#;
+        let document = Document::parse(json).unwrap();
+        let refused = |path| document.refuse(&[(path, "")]).is_err();
+        assert!(refused("A") && refused("A.List.X") && refused("A.Map.*.X"));
+        assert!(!refused("A.Zero") && !refused("A.List.Y") && !refused("A.List.X.Y"));
+    }
+
+    #[test]
+    fn limits_the_number_of_values() {
+        let json = format!("[{}0]", "0,".repeat(MAX_VALUES));
+        assert_eq!(Document::parse(json.as_bytes()).unwrap_err().status, 413);
+    }
+}
