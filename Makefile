@@ -1,6 +1,7 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
 .PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto dashboard screenshots picture package install uninstall
+.PHONY: test-fresh soak release
 
 help:
 	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
@@ -13,6 +14,8 @@ help:
 	@echo "make escapes       run the container escape tests, with and without the defenses"
 	@echo "make test-vm       run the runtime and escape tests in a virtual machine with cgroup v2"
 	@echo "make test-package  install, upgrade and remove the package in a bootstrapped Debian system"
+	@echo "make test-fresh    run \"make demo\" and \"make test\" in a new Debian root that has only Rust and make"
+	@echo "make soak          run a database and a web application under faults for MINUTES (30), with SEED"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
 	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
@@ -24,6 +27,7 @@ help:
 	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"
 	@echo "make picture       render the README's terminal picture from the running demo"
 	@echo "make package       build a .deb, and an archive with an install script for hosts without apt"
+	@echo "make release       build the packages, a client archive, license notices and checksums in target/dist"
 	@echo "make install       install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
 	@echo "make uninstall     remove the installed files and keep the data"
 
@@ -54,6 +58,12 @@ escapes:
 test-vm:
 	@scripts/vm.sh runtime
 	@SHOAL_PROFILE=release SHOAL_VM_TIMEOUT=3600 scripts/vm.sh isolation
+
+test-fresh:
+	@scripts/test-fresh.sh
+
+soak:
+	@scripts/soak.sh
 
 test-package:
 	@scripts/package-test.sh
@@ -91,6 +101,9 @@ picture:
 
 package:
 	@scripts/package.sh
+
+release:
+	@scripts/release.sh
 
 install:
 	@scripts/install.sh

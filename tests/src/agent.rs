@@ -183,6 +183,11 @@ impl Agent {
         self.disk = Some(Disk::new(file_system, &self.dir().join("data")));
     }
 
+    /// Like [`Self::format_data`], with ext4 and enough space for a database.
+    pub fn format_large_data(&mut self) {
+        self.disk = Some(Disk::with_size("ext4", &self.dir().join("data"), 2 << 30));
+    }
+
     /// Starts the agent with its existing directories and waits until it is ready.
     pub fn restart(&mut self) {
         self.spawn();
@@ -381,20 +386,30 @@ impl Agent {
 
     /// Simulates a reboot: kills all processes, discards the run directory and restarts the agent.
     pub fn reboot(&mut self) {
+        self.halt();
+        self.restart();
+    }
+
+    fn halt(&mut self) {
         self.kill("-9");
         self.kill_containers();
         self.unmount_payloads();
         fs::remove_dir_all(self.dir().join("run")).unwrap();
         self.host = Host::new();
-        self.restart();
     }
 
     /// Simulates a power failure: reboots, keeping only the data that had reached the disk.
     pub fn cut_power(&mut self) {
+        self.power_off();
+        self.restart();
+    }
+
+    /// Simulates a power failure without the restart. The node's switch port becomes free.
+    pub fn power_off(&mut self) {
         self.kill("-9");
         let disk = self.disk.take().expect("the data directory should be on its own disk");
         self.disk = Some(disk.cut_power(|| self.kill_containers()));
-        self.reboot();
+        self.halt();
     }
 
     /// Unmounts the secrets tmpfs if a killed agent left it behind.

@@ -21,8 +21,12 @@ impl Disk {
     /// Formats an empty disk and mounts it at `at`, which must not exist yet.
     #[must_use]
     pub fn new(file_system: &str, at: &Path) -> Self {
+        Self::with_size(file_system, at, SIZE)
+    }
+
+    pub(crate) fn with_size(file_system: &str, at: &Path, bytes: u64) -> Self {
         let backing_file = at.with_extension("blocks");
-        File::create(&backing_file).unwrap().set_len(SIZE).unwrap();
+        File::create(&backing_file).unwrap().set_len(bytes).unwrap();
         let mkfs = Command::new(format!("mkfs.{file_system}")).arg(&backing_file).output().unwrap();
         assert!(mkfs.status.success(), "{mkfs:?}");
         fs::create_dir(at).unwrap();

@@ -25,6 +25,7 @@ mod real_world_compose;
 mod resilience;
 mod services;
 mod single_node;
+mod soak;
 mod stacks;
 mod tutorial;
 mod upstream_issues;
