@@ -8,6 +8,7 @@
 //! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
+//! - `agents`: 50 real agents with 1,000 containers.
 //! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
 //!
 //! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
@@ -15,6 +16,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
+mod agents;
 mod concurrent_pulls;
 mod dashboard;
 mod ingress;
@@ -54,6 +56,9 @@ fn main() {
     }
     if is_selected("move") {
         volume_move::measure(runs);
+    }
+    if is_selected("agents") {
+        agents::measure();
     }
     if is_selected("scale") {
         println!();
