@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds Shoal, starts a single-node cluster, deploys the example and sends it requests. Running it
 # again resumes an interrupted demo. PORT: published port (8080). SHOAL_DEMO_DIR: state directory
-# (/var/lib/shoal-demo).
+# (/var/lib/shoal-demo). With --prepare, it only installs packages and builds.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -32,6 +32,7 @@ fi
 # The estimate is based on docs/internals/decisions/0016.
 [ "$is_built" ] || say "building: about $((9 / $(nproc) + 1)) minutes on $(nproc) cores (first run only)"
 cargo build -p shoal-agent -p shoal-ctl
+[ "${1:-}" != --prepare ] || exit 0
 
 if is_running; then
     say "the demo's agent is already running"
