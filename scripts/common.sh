@@ -126,6 +126,8 @@ need_browser() {
     [ -x /usr/bin/google-chrome ] || grep -qs '^ID=ubuntu' /etc/os-release || need /usr/bin/chromium chromium
 }
 
+shoal_version() { sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml; }
+
 host_triple() { rustc -vV | sed -n 's/^host: //p'; }
 
 # debian ROOT OPTION...: bootstraps a minimal system with this host's mirror and release.

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need dpkg-deb dpkg
-version=${VERSION:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)}
+version=${VERSION:-$(shoal_version)}
 machine=$(uname -m)
 arch=$(dpkg --print-architecture)
 out=target/package
@@ -20,8 +20,7 @@ deb=$work/deb
 # Follow Debian's directory conventions.
 mv "$deb/usr/share/zsh/site-functions" "$deb/usr/share/zsh/vendor-completions"
 mkdir -p "$deb/etc/shoal/certs.d" "$deb/DEBIAN"
-install -D -m 644 LICENSE "$deb/usr/share/doc/shoal/copyright"
-install -m 644 agent/dashboard/dist/licenses.txt "$deb/usr/share/doc/shoal/dashboard-licenses.txt"
+mv "$deb"/usr/share/doc/shoal/{LICENSE,copyright}
 gzip -9 -n -c CHANGELOG.md >"$deb/usr/share/doc/shoal/changelog.gz"
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$deb/DEBIAN"
 echo /etc/shoal/agent.toml >"$deb/DEBIAN/conffiles"

@@ -9,6 +9,7 @@ cd "$(dirname "$0")/.."
 prefix=${PREFIX:-/usr/local}
 profile=${PROFILE:-release}
 need_to_build
+need python3 python3
 cargo build --profile "$profile" -p shoal-agent -p shoal-ctl
 built=target/${profile/#dev/debug}
 
@@ -28,3 +29,5 @@ mkdir -p "$share"/man/man{1,8} "$share"/{bash-completion/completions,zsh/site-fu
 gzip -9 -n -f "$share"/man/man[18]/*
 install -D -m 644 proto/proto/shoal/v1/*.proto -t "$share/shoal/proto/shoal/v1"
 install -D -m 644 examples/python-client/{client.py,compose.yml,requirements.txt} -t "$share/shoal/python-client"
+install -D -m 644 LICENSE -t "$share/doc/shoal"
+scripts/licenses.py >"$share/doc/shoal/THIRD-PARTY-LICENSES.txt"

@@ -26,7 +26,8 @@ pub(crate) fn measure() {
     let mut report = Report::new(1);
     let mut add = |name: &str, value: f64| report.add(name, vec![value], None, "");
 
-    let mut cluster = TestCluster::start_with(MANAGERS, 0, &["--election-timeout", ELECTION_TIMEOUT]);
+    let mut cluster =
+        TestCluster::start_with(MANAGERS, 0, &["--election-timeout", ELECTION_TIMEOUT]);
     cluster.managers[0].must(&["cluster", "update", "--node-down-after", NODE_DOWN_AFTER]);
     let worker = |host: u8| cluster.joining(host, &format!("w{}", host - MANAGERS), "worker", &[]);
     cluster.workers = (MANAGERS + 1..=nodes).map(worker).collect();
@@ -60,7 +61,9 @@ pub(crate) fn measure() {
     let cut = Instant::now();
     wait("a write succeeds", || via.ctl(&["node", "update", "--label-add=a=b", &name]).code == 0);
     add("leader partitioned -> next write, s", cut.elapsed().as_secs_f64());
-    wait("the node is down", || cluster.nodes(via).get(&name).is_some_and(|node| node.state == "DOWN"));
+    wait("the node is down", || {
+        cluster.nodes(via).get(&name).is_some_and(|node| node.state == "DOWN")
+    });
     add("leader partitioned -> declared down, s", cut.elapsed().as_secs_f64());
     wait("the tasks are replaced", || running(via) == Some(tasks));
     add("leader partitioned -> tasks replaced, s", cut.elapsed().as_secs_f64());

@@ -74,7 +74,9 @@ pub(super) fn assert_no_leak(cluster: &TestCluster, initial: &[Resources], warm:
             let (now, warm) = (Resources::of(agent), &warm[index]);
             let mut leaks = now.objects;
             // A node that has never run a task may lack objects that all others keep.
-            leaks.retain(|kind, all| initial.iter().all(|node| all.len() > node.objects[kind].len()));
+            leaks.retain(|kind, all| {
+                initial.iter().all(|node| all.len() > node.objects[kind].len())
+            });
             if NEVER_KILLED.contains(&index) {
                 if now.descriptors.len() > warm.descriptors.len() + MAX_EXTRA_DESCRIPTORS {
                     leaks.insert("descriptors", now.descriptors);
