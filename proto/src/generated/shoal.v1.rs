@@ -1205,6 +1205,12 @@ pub struct NodeWarnings {
     /// Why the node cannot serve the routes of the HTTP(S) ingress. Empty if it can.
     #[prost(string, tag = "3")]
     pub ingress: ::prost::alloc::string::String,
+    /// IDs of the nodes that this node persistently fails to reach through the overlay network.
+    #[prost(string, repeated, tag = "140")]
+    pub unreachable_node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The UDP port that carries the overlay network. Only set with `unreachable_node_ids`.
+    #[prost(uint32, tag = "141")]
+    pub overlay_port: u32,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -4821,6 +4827,8 @@ pub enum AlertCondition {
     LogShippingFailed = 13,
     /// A node cannot run its ingress proxy.
     IngressFailed = 14,
+    /// Overlay packets do not pass between two nodes that are both ready.
+    NetworkPathBroken = 140,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4844,6 +4852,7 @@ impl AlertCondition {
             Self::CertificateFailed => "ALERT_CONDITION_CERTIFICATE_FAILED",
             Self::LogShippingFailed => "ALERT_CONDITION_LOG_SHIPPING_FAILED",
             Self::IngressFailed => "ALERT_CONDITION_INGRESS_FAILED",
+            Self::NetworkPathBroken => "ALERT_CONDITION_NETWORK_PATH_BROKEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4864,6 +4873,7 @@ impl AlertCondition {
             "ALERT_CONDITION_CERTIFICATE_FAILED" => Some(Self::CertificateFailed),
             "ALERT_CONDITION_LOG_SHIPPING_FAILED" => Some(Self::LogShippingFailed),
             "ALERT_CONDITION_INGRESS_FAILED" => Some(Self::IngressFailed),
+            "ALERT_CONDITION_NETWORK_PATH_BROKEN" => Some(Self::NetworkPathBroken),
             _ => None,
         }
     }
@@ -6220,6 +6230,131 @@ impl ::prost::Name for RouteTraffic {
         "/shoal.v1.RouteTraffic".into()
     }
 }
+/// Request for Stats.CheckNetwork.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckNetworkRequest {
+    /// Name or ID of a node, to probe every path from and to it. By default, each node probes up to 16
+    /// others.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CheckNetworkRequest {
+    const NAME: &'static str = "CheckNetworkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckNetworkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckNetworkRequest".into()
+    }
+}
+/// Response of Stats.CheckNetwork.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckNetworkResponse {
+    /// The probed paths, sorted by source and target name. Paths to nodes that are down are omitted.
+    #[prost(message, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<NetworkPath>,
+    /// The nodes that could not be asked to probe.
+    #[prost(message, repeated, tag = "2")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+}
+impl ::prost::Name for CheckNetworkResponse {
+    const NAME: &'static str = "CheckNetworkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckNetworkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckNetworkResponse".into()
+    }
+}
+/// One direction of the overlay network between two nodes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NetworkPath {
+    /// ID of the node that sent the probes.
+    #[prost(string, tag = "1")]
+    pub source_id: ::prost::alloc::string::String,
+    /// Name of the node that sent the probes.
+    #[prost(string, tag = "2")]
+    pub source_name: ::prost::alloc::string::String,
+    /// ID of the probed node.
+    #[prost(string, tag = "3")]
+    pub target_id: ::prost::alloc::string::String,
+    /// Name of the probed node.
+    #[prost(string, tag = "4")]
+    pub target_name: ::prost::alloc::string::String,
+    /// The outcome.
+    #[prost(enumeration = "NetworkPathState", tag = "5")]
+    pub state: i32,
+    /// Round-trip time. Unset if no ICMP echo reply returned through the overlay.
+    #[prost(message, optional, tag = "6")]
+    pub latency: ::core::option::Option<::prost_types::Duration>,
+    /// Size in bytes of the largest container packet that passed, or 0 if unknown.
+    #[prost(uint32, tag = "7")]
+    pub mtu: u32,
+    /// Whether the source sends through WireGuard.
+    #[prost(bool, tag = "8")]
+    pub encrypted: bool,
+    /// Time of the last WireGuard handshake, by the source's clock. Unset if there was none.
+    #[prost(message, optional, tag = "9")]
+    pub last_handshake: ::core::option::Option<::prost_types::Timestamp>,
+    /// The UDP port that carries the path.
+    #[prost(uint32, tag = "10")]
+    pub udp_port: u32,
+    /// What the operator should do. Empty if the path works.
+    #[prost(string, tag = "11")]
+    pub remedy: ::prost::alloc::string::String,
+}
+impl ::prost::Name for NetworkPath {
+    const NAME: &'static str = "NetworkPath";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NetworkPath".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NetworkPath".into()
+    }
+}
+/// The outcome of probing a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NetworkPathState {
+    Unspecified = 0,
+    /// Overlay packets reach the target.
+    Ok = 1,
+    /// The target's host responds, but not through the overlay.
+    Blocked = 2,
+    /// The target's host does not respond at all.
+    Unreachable = 3,
+    /// The source has no overlay route to the target.
+    Unconfigured = 4,
+}
+impl NetworkPathState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NETWORK_PATH_STATE_UNSPECIFIED",
+            Self::Ok => "NETWORK_PATH_STATE_OK",
+            Self::Blocked => "NETWORK_PATH_STATE_BLOCKED",
+            Self::Unreachable => "NETWORK_PATH_STATE_UNREACHABLE",
+            Self::Unconfigured => "NETWORK_PATH_STATE_UNCONFIGURED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NETWORK_PATH_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "NETWORK_PATH_STATE_OK" => Some(Self::Ok),
+            "NETWORK_PATH_STATE_BLOCKED" => Some(Self::Blocked),
+            "NETWORK_PATH_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            "NETWORK_PATH_STATE_UNCONFIGURED" => Some(Self::Unconfigured),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod stats_client {
     #![allow(
@@ -6231,7 +6366,7 @@ pub mod stats_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Resource usage of services, stacks and nodes, and traffic of ingress routes.
+    /// Resource usage of services, stacks and nodes, traffic of ingress routes, and network paths.
     #[derive(Debug, Clone)]
     pub struct StatsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6384,6 +6519,31 @@ pub mod stats_client {
                 .insert(GrpcMethod::new("shoal.v1.Stats", "GetRouteTraffic"));
             self.inner.unary(req, path, codec).await
         }
+        /// Probes the overlay network between nodes. Takes a few seconds if a path is broken.
+        pub async fn check_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stats/CheckNetwork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stats", "CheckNetwork"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6423,8 +6583,16 @@ pub mod stats_server {
             tonic::Response<super::GetRouteTrafficResponse>,
             tonic::Status,
         >;
+        /// Probes the overlay network between nodes. Takes a few seconds if a path is broken.
+        async fn check_network(
+            &self,
+            request: tonic::Request<super::CheckNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckNetworkResponse>,
+            tonic::Status,
+        >;
     }
-    /// Resource usage of services, stacks and nodes, and traffic of ingress routes.
+    /// Resource usage of services, stacks and nodes, traffic of ingress routes, and network paths.
     #[derive(Debug)]
     pub struct StatsServer<T> {
         inner: Arc<T>,
@@ -6619,6 +6787,51 @@ pub mod stats_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetRouteTrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stats/CheckNetwork" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckNetworkSvc<T: Stats>(pub Arc<T>);
+                    impl<
+                        T: Stats,
+                    > tonic::server::UnaryService<super::CheckNetworkRequest>
+                    for CheckNetworkSvc<T> {
+                        type Response = super::CheckNetworkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckNetworkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stats>::check_network(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckNetworkSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -217,6 +217,7 @@ const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 const STATS: &[Method] = &[
     rpc("GetUsage", Operator, FanOut).viewer().cancel_on_disconnect(),
     rpc("GetUsageHistory", Operator, FanOut).viewer().cancel_on_disconnect(),
+    rpc("CheckNetwork", Operator, FanOut).idempotent().cancel_on_disconnect(),
     rpc("GetRouteTraffic", Operator, FanOut).viewer().cancel_on_disconnect(),
 ];
 
