@@ -1119,6 +1119,9 @@ pub struct NodeDescription {
     /// Log driver of containers that do not name one.
     #[prost(string, tag = "14")]
     pub log_driver: ::prost::alloc::string::String,
+    /// Protocol version of the agent. Releases with the same protocol version share all formats.
+    #[prost(uint32, tag = "170")]
+    pub protocol: u32,
 }
 impl ::prost::Name for NodeDescription {
     const NAME: &'static str = "NodeDescription";
@@ -3645,6 +3648,9 @@ pub enum NodeCondition {
     DiskFull = 1,
     /// The node is a manager and cannot write its Raft log.
     RaftLogUnwritable = 2,
+    /// The agent has announced that it stops and that its containers keep running. The node gets
+    /// more time to reconnect before it is marked down.
+    Restarting = 170,
 }
 impl NodeCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3656,6 +3662,7 @@ impl NodeCondition {
             Self::Unspecified => "NODE_CONDITION_UNSPECIFIED",
             Self::DiskFull => "NODE_CONDITION_DISK_FULL",
             Self::RaftLogUnwritable => "NODE_CONDITION_RAFT_LOG_UNWRITABLE",
+            Self::Restarting => "NODE_CONDITION_RESTARTING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3664,6 +3671,7 @@ impl NodeCondition {
             "NODE_CONDITION_UNSPECIFIED" => Some(Self::Unspecified),
             "NODE_CONDITION_DISK_FULL" => Some(Self::DiskFull),
             "NODE_CONDITION_RAFT_LOG_UNWRITABLE" => Some(Self::RaftLogUnwritable),
+            "NODE_CONDITION_RESTARTING" => Some(Self::Restarting),
             _ => None,
         }
     }
@@ -4653,6 +4661,9 @@ pub struct GetClusterStatusResponse {
     /// Notifiers whose last delivery did not fail.
     #[prost(message, optional, tag = "6")]
     pub notifiers: ::core::option::Option<HealthCount>,
+    /// Versions of the agents and of the cluster.
+    #[prost(message, optional, tag = "170")]
+    pub versions: ::core::option::Option<ClusterVersions>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -4662,6 +4673,32 @@ impl ::prost::Name for GetClusterStatusResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.GetClusterStatusResponse".into()
+    }
+}
+/// The progress of an upgrade.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterVersions {
+    /// Number of nodes by agent version, as last reported.
+    #[prost(btree_map = "string, uint32", tag = "1")]
+    pub agents: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u32,
+    >,
+    /// Protocol version of the cluster. Features of later protocol versions are inactive.
+    #[prost(uint32, tag = "2")]
+    pub protocol: u32,
+    /// Names of the managers that must be upgraded before the features of newer agents activate.
+    #[prost(string, repeated, tag = "3")]
+    pub outdated_managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ClusterVersions {
+    const NAME: &'static str = "ClusterVersions";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ClusterVersions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ClusterVersions".into()
     }
 }
 /// Request for Alerts.CreateNotifier.
@@ -27730,6 +27767,12 @@ pub struct NodeMembership {
     /// their requests.
     #[prost(string, repeated, tag = "7")]
     pub removed_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Protocol version of the cluster, which determines the active features.
+    #[prost(uint32, tag = "170")]
+    pub cluster_protocol: u32,
+    /// Whether the managers have committed the node's restart announcement.
+    #[prost(bool, tag = "171")]
+    pub restarting: bool,
 }
 impl ::prost::Name for NodeMembership {
     const NAME: &'static str = "NodeMembership";
@@ -30462,6 +30505,9 @@ pub struct ClusterState {
     /// roots usable after a rotation.
     #[prost(message, repeated, tag = "13")]
     pub former_api_certificates: ::prost::alloc::vec::Vec<ServerCertificate>,
+    /// Newest protocol version that all managers support. It never decreases.
+    #[prost(uint32, tag = "170")]
+    pub protocol: u32,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";
