@@ -31,7 +31,9 @@ impl Subject {
     fn read(&mut self, method: &Method, message: &[u8]) -> Result<(), DecodeError> {
         self.name = match (method.route, method.name) {
             (Route::Container(TargetField::Header), _)
-            | (_, "DeployStack" | "ImportImage" | "CreateContainer") => nested_target(message)?,
+            | (_, "DeployStack" | "ImportImage" | "CreateContainer" | "CreateExec") => {
+                nested_target(message)?
+            }
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
             | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume") => target(message)?,
@@ -44,12 +46,10 @@ impl Subject {
         };
         self.attributes.extend(match method.name {
             "ExecContainer" => match v1::ExecStreamRequest::decode(message)?.part {
-                Some(exec_stream_request::Part::Header(header)) => {
-                    let binary = header.command.first().and_then(|one| one.split(' ').next());
-                    binary.map(|binary| ("command", binary.to_owned()))
-                }
+                Some(exec_stream_request::Part::Header(header)) => command(header),
                 _ => None,
             },
+            "CreateExec" => v1::CreateExecRequest::decode(message)?.exec.and_then(command),
             "CopyToContainer" => match v1::CopyToContainerRequest::decode(message)?.part {
                 Some(copy_to_container_request::Part::Header(header)) => {
                     Some(("path", header.path))
@@ -63,4 +63,9 @@ impl Subject {
         });
         Ok(())
     }
+}
+
+/// Returns the binary of an exec. Its arguments may contain secrets.
+fn command(exec: v1::ExecHeader) -> Option<(&'static str, String)> {
+    Some(("command", exec.command.first()?.split(' ').next()?.to_owned()))
 }

@@ -19549,6 +19549,9 @@ pub struct WaitContainerRequest {
     /// been auto-removed in the meantime.
     #[prost(bool, tag = "3")]
     pub resumed: bool,
+    /// Wait until the standalone container has been removed.
+    #[prost(bool, tag = "100")]
+    pub removed: bool,
 }
 impl ::prost::Name for WaitContainerRequest {
     const NAME: &'static str = "WaitContainerRequest";
@@ -19871,6 +19874,10 @@ pub struct AttachHeader {
     /// Start the container after attaching, so that no output is missed.
     #[prost(bool, tag = "3")]
     pub start: bool,
+    /// If the standalone container is not running, attach when another call starts it. The stream ends
+    /// without an exit code if that start fails or the container is removed.
+    #[prost(bool, tag = "100")]
+    pub await_start: bool,
 }
 impl ::prost::Name for AttachHeader {
     const NAME: &'static str = "AttachHeader";
@@ -20122,6 +20129,373 @@ impl ::prost::Name for ExecStreamRequest {
         "/shoal.v1.ExecStreamRequest".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateExecRequest {
+    /// The container and the command. `detach` must be false.
+    #[prost(message, optional, tag = "1")]
+    pub exec: ::core::option::Option<ExecHeader>,
+    /// Discard the process's stdout.
+    #[prost(bool, tag = "2")]
+    pub discard_stdout: bool,
+    /// Discard the process's stderr.
+    #[prost(bool, tag = "3")]
+    pub discard_stderr: bool,
+    /// Key sequence with which the client that starts the instance detaches. The server only stores it.
+    #[prost(string, tag = "4")]
+    pub detach_keys: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateExecRequest {
+    const NAME: &'static str = "CreateExecRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateExecRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateExecRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateExecResponse {
+    /// ID of the exec instance: 64 hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateExecResponse {
+    const NAME: &'static str = "CreateExecResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateExecResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateExecResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartExecRequest {
+    /// ID of the exec instance. Read only from the first request.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Bytes for stdin. Read from all later requests.
+    #[prost(bytes = "vec", tag = "2")]
+    pub input: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for StartExecRequest {
+    const NAME: &'static str = "StartExecRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartExecRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartExecRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartExecResponse {
+    /// Output, the exit code or a start failure. The first response is empty unless the start failed.
+    #[prost(message, optional, tag = "1")]
+    pub event: ::core::option::Option<AttachResponse>,
+}
+impl ::prost::Name for StartExecResponse {
+    const NAME: &'static str = "StartExecResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartExecResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartExecResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectExecRequest {
+    /// ID of the exec instance.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for InspectExecRequest {
+    const NAME: &'static str = "InspectExecRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InspectExecRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InspectExecRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectExecResponse {
+    /// The request that created the instance, with the container's full ID.
+    #[prost(message, optional, tag = "1")]
+    pub config: ::core::option::Option<CreateExecRequest>,
+    /// Whether the process is starting or running.
+    #[prost(bool, tag = "2")]
+    pub running: bool,
+    /// Host PID of the process, or 0 if it has not started.
+    #[prost(uint32, tag = "3")]
+    pub pid: u32,
+    /// Set once the process has exited or failed to start.
+    #[prost(int32, optional, tag = "4")]
+    pub exit_code: ::core::option::Option<i32>,
+}
+impl ::prost::Name for InspectExecResponse {
+    const NAME: &'static str = "InspectExecResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InspectExecResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InspectExecResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResizeExecRequest {
+    /// ID of the exec instance.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The new size.
+    #[prost(message, optional, tag = "2")]
+    pub size: ::core::option::Option<TerminalSize>,
+}
+impl ::prost::Name for ResizeExecRequest {
+    const NAME: &'static str = "ResizeExecRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ResizeExecRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ResizeExecRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResizeExecResponse {}
+impl ::prost::Name for ResizeExecResponse {
+    const NAME: &'static str = "ResizeExecResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ResizeExecResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ResizeExecResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResizeContainerRequest {
+    /// Container name, ID or unique ID prefix.
+    #[prost(string, tag = "1")]
+    pub container: ::prost::alloc::string::String,
+    /// The new size.
+    #[prost(message, optional, tag = "2")]
+    pub size: ::core::option::Option<TerminalSize>,
+}
+impl ::prost::Name for ResizeContainerRequest {
+    const NAME: &'static str = "ResizeContainerRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ResizeContainerRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ResizeContainerRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResizeContainerResponse {}
+impl ::prost::Name for ResizeContainerResponse {
+    const NAME: &'static str = "ResizeContainerResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ResizeContainerResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ResizeContainerResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetContainerCountersRequest {
+    /// Container name, ID or unique ID prefix.
+    #[prost(string, tag = "1")]
+    pub container: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetContainerCountersRequest {
+    const NAME: &'static str = "GetContainerCountersRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetContainerCountersRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetContainerCountersRequest".into()
+    }
+}
+/// Empty if the container is not running.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetContainerCountersResponse {
+    /// Time of the sample.
+    #[prost(message, optional, tag = "1")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// CPU time that the container has used.
+    #[prost(uint64, tag = "2")]
+    pub cpu_nanos: u64,
+    /// The part of `cpu_nanos` that was spent in the kernel.
+    #[prost(uint64, tag = "3")]
+    pub kernel_cpu_nanos: u64,
+    /// CPU time that has been available on the host: its uptime multiplied by `host_cpus`.
+    #[prost(uint64, tag = "4")]
+    pub host_cpu_nanos: u64,
+    /// Number of CPUs of the host.
+    #[prost(uint32, tag = "5")]
+    pub host_cpus: u32,
+    /// Number of periods in which a CPU quota applied.
+    #[prost(uint64, tag = "6")]
+    pub periods: u64,
+    /// Number of periods in which the CPU quota was exhausted.
+    #[prost(uint64, tag = "7")]
+    pub throttled_periods: u64,
+    /// Memory usage, excluding inactive file cache.
+    #[prost(uint64, tag = "8")]
+    pub memory_bytes: u64,
+    /// Anonymous memory.
+    #[prost(uint64, tag = "9")]
+    pub anonymous_bytes: u64,
+    /// Inactive file cache.
+    #[prost(uint64, tag = "10")]
+    pub inactive_file_bytes: u64,
+    /// The memory limit, or the host's memory if there is none.
+    #[prost(uint64, tag = "11")]
+    pub memory_limit_bytes: u64,
+    /// Number of processes and threads.
+    #[prost(uint64, tag = "12")]
+    pub pids: u64,
+    /// Limit for `pids`, or 0 if there is none.
+    #[prost(uint64, tag = "13")]
+    pub pids_limit: u64,
+    /// Traffic by network interface.
+    #[prost(btree_map = "string, message", tag = "14")]
+    pub interfaces: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        IoCounters,
+    >,
+    /// I/O by block device, named MAJOR:MINOR.
+    #[prost(btree_map = "string, message", tag = "15")]
+    pub devices: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        IoCounters,
+    >,
+}
+impl ::prost::Name for GetContainerCountersResponse {
+    const NAME: &'static str = "GetContainerCountersResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetContainerCountersResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetContainerCountersResponse".into()
+    }
+}
+/// Cumulative I/O of a network interface or block device.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IoCounters {
+    /// Bytes received or read.
+    #[prost(uint64, tag = "1")]
+    pub input_bytes: u64,
+    /// Bytes sent or written.
+    #[prost(uint64, tag = "2")]
+    pub output_bytes: u64,
+}
+impl ::prost::Name for IoCounters {
+    const NAME: &'static str = "IoCounters";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.IoCounters".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.IoCounters".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatContainerPathRequest {
+    /// Container name, ID or unique ID prefix.
+    #[prost(string, tag = "1")]
+    pub container: ::prost::alloc::string::String,
+    /// A symlink in the last component is followed only if the path ends with "/" or "/.".
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StatContainerPathRequest {
+    const NAME: &'static str = "StatContainerPathRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StatContainerPathRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StatContainerPathRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatContainerPathResponse {
+    /// File type and permissions, as in st_mode of stat(2).
+    #[prost(uint32, tag = "1")]
+    pub mode: u32,
+    /// Size of the file.
+    #[prost(uint64, tag = "2")]
+    pub size_bytes: u64,
+    /// Time of the last modification.
+    #[prost(message, optional, tag = "3")]
+    pub modified_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// For a symlink, the absolute path in the container that it resolves to.
+    #[prost(string, tag = "4")]
+    pub link_target: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StatContainerPathResponse {
+    const NAME: &'static str = "StatContainerPathResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StatContainerPathResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StatContainerPathResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetEngineInfoRequest {}
+impl ::prost::Name for GetEngineInfoRequest {
+    const NAME: &'static str = "GetEngineInfoRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetEngineInfoRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetEngineInfoRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetEngineInfoResponse {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node.
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// The host, without routes, volumes and root CAs.
+    #[prost(message, optional, tag = "3")]
+    pub description: ::core::option::Option<NodeDescription>,
+    /// The agent's data directory.
+    #[prost(string, tag = "4")]
+    pub data_dir: ::prost::alloc::string::String,
+    /// Cgroup mode: "v2", "v1" or "hybrid".
+    #[prost(string, tag = "5")]
+    pub cgroups: ::prost::alloc::string::String,
+    /// Isolation that containers get by default: any of "seccomp", "apparmor" and "userns".
+    #[prost(string, repeated, tag = "6")]
+    pub security_features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for GetEngineInfoResponse {
+    const NAME: &'static str = "GetEngineInfoResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetEngineInfoResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetEngineInfoResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopContainerResponse {
     #[prost(message, repeated, tag = "1")]
@@ -20360,6 +20734,9 @@ pub struct CopyToHeader {
     /// Require the destination to be a directory, because it was given with a trailing slash.
     #[prost(bool, tag = "4")]
     pub must_be_dir: bool,
+    /// Owner of all extracted files, as USER\[:GROUP\] in the container. Overrides `keep_owners`.
+    #[prost(string, tag = "100")]
+    pub owner: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CopyToHeader {
     const NAME: &'static str = "CopyToHeader";
@@ -21154,12 +21531,13 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "DisconnectNetwork"));
             self.inner.unary(req, path, codec).await
         }
-        /// Waits until the container is stopped or removed.
+        /// Waits until the container is stopped or removed, and then sends one response. No exit is missed
+        /// after the response headers have arrived.
         pub async fn wait_container(
             &mut self,
             request: impl tonic::IntoRequest<super::WaitContainerRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::WaitContainerResponse>,
+            tonic::Response<tonic::codec::Streaming<super::WaitContainerResponse>>,
             tonic::Status,
         > {
             self.inner
@@ -21177,7 +21555,7 @@ pub mod containers_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Containers", "WaitContainer"));
-            self.inner.unary(req, path, codec).await
+            self.inner.server_streaming(req, path, codec).await
         }
         /// Lists the node's containers.
         pub async fn list_containers(
@@ -21304,6 +21682,207 @@ pub mod containers_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ExecContainer"));
             self.inner.streaming(req, path, codec).await
+        }
+        /// Creates an exec instance in a container of this node, without starting it. Unlike the process
+        /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
+        pub async fn create_exec(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateExecResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/CreateExec",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "CreateExec"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts an exec instance and attaches to it. Ending the request stream closes its stdin.
+        pub async fn start_exec(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::StartExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::StartExecResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/StartExec",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "StartExec"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Returns an exec instance. An instance that is not running expires after five minutes.
+        pub async fn inspect_exec(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectExecResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/InspectExec",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "InspectExec"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the terminal size of an exec instance, which need not have started.
+        pub async fn resize_exec(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResizeExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeExecResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/ResizeExec",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "ResizeExec"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the terminal size of a running container.
+        pub async fn resize_container(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResizeContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeContainerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/ResizeContainer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "ResizeContainer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the raw resource counters of a container.
+        pub async fn get_container_counters(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetContainerCountersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetContainerCountersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/GetContainerCounters",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "GetContainerCounters"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the metadata of a path in a container.
+        pub async fn stat_container_path(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StatContainerPathRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StatContainerPathResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/StatContainerPath",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "StatContainerPath"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the node's container engine. Does not need a manager.
+        pub async fn get_engine_info(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetEngineInfoRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetEngineInfoResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/GetEngineInfo",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "GetEngineInfo"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists a container's processes.
         pub async fn top_container(
@@ -21706,12 +22285,19 @@ pub mod containers_server {
             tonic::Response<super::ContainerResponse>,
             tonic::Status,
         >;
-        /// Waits until the container is stopped or removed.
+        /// Server streaming response type for the WaitContainer method.
+        type WaitContainerStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WaitContainerResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Waits until the container is stopped or removed, and then sends one response. No exit is missed
+        /// after the response headers have arrived.
         async fn wait_container(
             &self,
             request: tonic::Request<super::WaitContainerRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::WaitContainerResponse>,
+            tonic::Response<Self::WaitContainerStream>,
             tonic::Status,
         >;
         /// Lists the node's containers.
@@ -21771,6 +22357,74 @@ pub mod containers_server {
             request: tonic::Request<tonic::Streaming<super::ExecStreamRequest>>,
         ) -> std::result::Result<
             tonic::Response<Self::ExecContainerStream>,
+            tonic::Status,
+        >;
+        /// Creates an exec instance in a container of this node, without starting it. Unlike the process
+        /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
+        async fn create_exec(
+            &self,
+            request: tonic::Request<super::CreateExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateExecResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the StartExec method.
+        type StartExecStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::StartExecResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Starts an exec instance and attaches to it. Ending the request stream closes its stdin.
+        async fn start_exec(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::StartExecRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::StartExecStream>, tonic::Status>;
+        /// Returns an exec instance. An instance that is not running expires after five minutes.
+        async fn inspect_exec(
+            &self,
+            request: tonic::Request<super::InspectExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectExecResponse>,
+            tonic::Status,
+        >;
+        /// Sets the terminal size of an exec instance, which need not have started.
+        async fn resize_exec(
+            &self,
+            request: tonic::Request<super::ResizeExecRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeExecResponse>,
+            tonic::Status,
+        >;
+        /// Sets the terminal size of a running container.
+        async fn resize_container(
+            &self,
+            request: tonic::Request<super::ResizeContainerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResizeContainerResponse>,
+            tonic::Status,
+        >;
+        /// Returns the raw resource counters of a container.
+        async fn get_container_counters(
+            &self,
+            request: tonic::Request<super::GetContainerCountersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetContainerCountersResponse>,
+            tonic::Status,
+        >;
+        /// Returns the metadata of a path in a container.
+        async fn stat_container_path(
+            &self,
+            request: tonic::Request<super::StatContainerPathRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StatContainerPathResponse>,
+            tonic::Status,
+        >;
+        /// Describes the node's container engine. Does not need a manager.
+        async fn get_engine_info(
+            &self,
+            request: tonic::Request<super::GetEngineInfoRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetEngineInfoResponse>,
             tonic::Status,
         >;
         /// Lists a container's processes.
@@ -22562,11 +23216,12 @@ pub mod containers_server {
                     struct WaitContainerSvc<T: Containers>(pub Arc<T>);
                     impl<
                         T: Containers,
-                    > tonic::server::UnaryService<super::WaitContainerRequest>
+                    > tonic::server::ServerStreamingService<super::WaitContainerRequest>
                     for WaitContainerSvc<T> {
                         type Response = super::WaitContainerResponse;
+                        type ResponseStream = T::WaitContainerStream;
                         type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
+                            tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
@@ -22597,7 +23252,7 @@ pub mod containers_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -22830,6 +23485,371 @@ pub mod containers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/CreateExec" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateExecSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::CreateExecRequest>
+                    for CreateExecSvc<T> {
+                        type Response = super::CreateExecResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateExecRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::create_exec(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateExecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/StartExec" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartExecSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::StreamingService<super::StartExecRequest>
+                    for StartExecSvc<T> {
+                        type Response = super::StartExecResponse;
+                        type ResponseStream = T::StartExecStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::StartExecRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::start_exec(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartExecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/InspectExec" => {
+                    #[allow(non_camel_case_types)]
+                    struct InspectExecSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::InspectExecRequest>
+                    for InspectExecSvc<T> {
+                        type Response = super::InspectExecResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectExecRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::inspect_exec(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InspectExecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/ResizeExec" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResizeExecSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::ResizeExecRequest>
+                    for ResizeExecSvc<T> {
+                        type Response = super::ResizeExecResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResizeExecRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::resize_exec(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResizeExecSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/ResizeContainer" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResizeContainerSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::ResizeContainerRequest>
+                    for ResizeContainerSvc<T> {
+                        type Response = super::ResizeContainerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResizeContainerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::resize_container(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResizeContainerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/GetContainerCounters" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetContainerCountersSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::GetContainerCountersRequest>
+                    for GetContainerCountersSvc<T> {
+                        type Response = super::GetContainerCountersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetContainerCountersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::get_container_counters(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetContainerCountersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/StatContainerPath" => {
+                    #[allow(non_camel_case_types)]
+                    struct StatContainerPathSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::StatContainerPathRequest>
+                    for StatContainerPathSvc<T> {
+                        type Response = super::StatContainerPathResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StatContainerPathRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::stat_container_path(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StatContainerPathSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/GetEngineInfo" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetEngineInfoSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::GetEngineInfoRequest>
+                    for GetEngineInfoSvc<T> {
+                        type Response = super::GetEngineInfoResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetEngineInfoRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::get_engine_info(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetEngineInfoSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -338,7 +338,8 @@ mod tests {
         let rewritten = KillContainerRequest::decode(&*rewritten).unwrap();
         assert_eq!(rewritten, KillContainerRequest { container: "id".to_owned(), ..kill });
 
-        let header = AttachHeader { container: "web".to_owned(), stdin: true, start: true };
+        let header =
+            AttachHeader { container: "web".to_owned(), stdin: true, ..Default::default() };
         let message = AttachRequest { part: Some(Part::Header(header.clone())) }.encode_to_vec();
         assert_eq!(target_name(TargetField::Header, &message).unwrap().unwrap(), "web");
         let rewritten = with_target(TargetField::Header, &message, id()).unwrap();

@@ -206,6 +206,7 @@ async fn copy_to(
         container: container.to_owned(),
         path: path.to_owned(),
         keep_owners: args.archive,
+        owner: String::new(),
         must_be_dir: from_archive || path.ends_with('/') && !Path::new(source).is_dir(),
     };
     let (sender, parts) = mpsc::channel::<CopyToContainerRequest>(CHANNEL_CAPACITY);

@@ -220,13 +220,14 @@ pub(super) async fn exit_code(
     resumed: bool,
 ) -> Result<i32, Status> {
     let mut request =
-        WaitContainerRequest { container: container.to_owned(), next: false, resumed };
+        WaitContainerRequest { container: container.to_owned(), resumed, ..Default::default() };
     let call = async || {
         let attempt = request.clone();
         request.resumed = true;
-        client.wait_container(attempt).await
+        let exit = client.wait_container(attempt).await?.into_inner().message().await?;
+        exit.ok_or_else(|| Status::unavailable("the agent stopped before the container exited"))
     };
-    Ok(with_retry(call).await?.into_inner().exit_code)
+    Ok(with_retry(call).await?.exit_code)
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ pub(super) async fn open(
     start: bool,
 ) -> Result<(Streaming<AttachResponse>, mpsc::Sender<Input>), Status> {
     let (input, parts) = mpsc::channel::<Input>(CHANNEL_CAPACITY);
-    let header = AttachHeader { container: container.to_owned(), stdin, start };
+    let header = AttachHeader { container: container.to_owned(), stdin, start, await_start: false };
     let first = AttachRequest { part: Some(Part::Header(header)) };
     let rest = ReceiverStream::new(parts).map(|input| AttachRequest {
         part: match input {
