@@ -101,9 +101,14 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     election_timeout: Option<Duration>,
 
-    /// Group allowed to use the socket in addition to root [default: shoal, if it exists]
+    /// Group allowed to use the sockets in addition to root [default: shoal, if it exists]
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
+
+    /// Also serve the Docker API at this path, such as /var/run/docker.sock, unless another process
+    /// listens there [default: only docker.sock in the run directory]
+    #[arg(long, value_name = "PATH")]
+    docker_socket: Option<PathBuf>,
 
     /// Run containers in user namespaces, as in dockerd: default, FIRST:COUNT, or a non-login user
     /// whose subordinate IDs to use. Containers opt out with --userns host
@@ -208,6 +213,7 @@ struct ConfigFile {
     token: Option<String>,
     election_timeout: Option<String>,
     group: Option<String>,
+    docker_socket: Option<PathBuf>,
     userns_remap: Option<String>,
     #[serde(default)]
     strict_mounts: bool,
@@ -277,6 +283,8 @@ pub(crate) struct Config {
     pub(crate) root_ca: Option<(PathBuf, PathBuf)>,
     pub(crate) election_timeout: Option<Duration>,
     pub(crate) group: Option<String>,
+    /// Additional path of the Docker socket.
+    pub(crate) docker_socket: Option<PathBuf>,
     pub(crate) userns_remap: Option<String>,
     pub(crate) strict_mounts: bool,
     pub(crate) default_ulimits: Vec<Ulimit>,
@@ -335,6 +343,12 @@ impl Arguments {
             election_timeout: election_timeout(self.election_timeout, file.election_timeout)?,
             group: self.group.or(file.group),
             userns_remap: self.userns_remap.or(file.userns_remap),
+            docker_socket: self
+                .docker_socket
+                .or(file.docker_socket)
+                .map(std::path::absolute)
+                .transpose()
+                .context("invalid docker-socket")?,
             strict_mounts: self.strict_mounts || file.strict_mounts,
             default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
             log_driver: log_driver::parse(

@@ -35,9 +35,9 @@ use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
 use crate::engine::build::CommandRunner;
 use crate::engine::node::{
-    HealthResults, IngressDrain, Lease, LogShipper, Node, NodeNetwork, Payloads, PeerAddresses,
-    Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy, Volumes,
-    WritableDirStore, disk,
+    DockerSockets, HealthResults, IngressDrain, Lease, LogShipper, Node, NodeNetwork, Payloads,
+    PeerAddresses, Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy,
+    Volumes, WritableDirStore, disk,
 };
 use crate::engine::ops::usage::UsageMonitor;
 use crate::engine::standalone::StandaloneContainers;
@@ -47,6 +47,7 @@ use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::metrics::{self, Exporter};
 use crate::server::api_port::ApiPort;
+use crate::server::docker::DockerServer;
 use crate::server::external_tls::{ListenerConfig, PortKind};
 use crate::server::registry;
 use crate::{host, server, session};
@@ -78,7 +79,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     // Until here a signal ends the process, so that Ctrl-C works at the token prompt.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let node = open_node(&config, &identity, advertised.clone()).await?;
+    let (docker_api, docker_sockets, _docker_files) = DockerServer::bind(&config)?;
+    let node = open_node(&config, &identity, advertised.clone(), docker_sockets).await?;
     let managers = Managers::new(advertised.clone());
     let setup = ManagerSetup {
         data_dir: config.data_dir.clone(),
@@ -162,6 +164,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         stop.clone(),
     );
     let (mut local_api, mut nodes) = (tokio::spawn(local_api), tokio::spawn(nodes));
+    let docker_api = tokio::spawn(docker_api.serve(node.clone(), api.clone()));
     node.network.finish_recovery();
     systemd::notify_ready();
     tokio::spawn(standalone.clone().run_manager_sync());
@@ -182,6 +185,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         _ = interrupt.recv() => Ok(()),
     };
     stop.cancel();
+    docker_api.abort();
     role.stop_manager().await;
     // Close node connections immediately so that they fail over to another manager.
     nodes.abort();
@@ -430,6 +434,7 @@ async fn open_node(
     config: &Config,
     identity: &Identity,
     advertised: watch::Receiver<String>,
+    docker_sockets: DockerSockets,
 ) -> anyhow::Result<Node> {
     private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
@@ -494,6 +499,7 @@ async fn open_node(
         log_shipper,
         warnings,
         payloads: open_payloads(config)?,
+        docker_sockets,
         reports: Reports::default(),
         health_results: HealthResults::default(),
         lease: Lease::default(),

@@ -3,6 +3,7 @@
 
 pub(crate) mod api_port;
 mod connection_limits;
+pub(crate) mod docker;
 pub(crate) mod external_tls;
 mod handshake;
 mod idle_timeout;

@@ -42,8 +42,8 @@ const UNSUPPORTED_KEYS: [(&str, &str); 4] = [
     ("provider", "provider plugins are not supported; deploy the provided resource as a service"),
     (
         "use_api_socket",
-        "not supported because it gives the container full control of the host; mount the socket \
-         of a service instead",
+        "not supported because it copies your registry credentials into the container; mount \
+         /var/run/docker.sock instead",
     ),
     (
         "storage_opt",

@@ -158,6 +158,7 @@ pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-anti-affinity", "deploy.placement"),
     ("x-shoal-backup", "a volume at the top level"),
     ("x-shoal-disposable", "a volume at the top level or a bind mount"),
+    ("x-shoal-docker-socket", "the service itself"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),
     ("x-shoal-fencing", "the service itself"),
     ("x-shoal-ingress", "the service itself"),

@@ -11,8 +11,9 @@ mod token;
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
 use shoal_core::access::{Policy, Redaction, RequestError, Visibility};
+use shoal_core::store::Store;
 use shoal_proto::StatusExt as _;
-use shoal_proto::v1::{ErrorReason, UserRole};
+use shoal_proto::v1::{Access, ErrorReason, UserRole};
 use shoal_rpc::auth::{User, check_role};
 use shoal_rpc::client::Transport;
 use shoal_rpc::framing;
@@ -119,6 +120,19 @@ impl Gate {
         })
     }
 
+    /// Redacts the response of the RPC at `path` on a node that has no manager. A viewer owns no
+    /// objects, so the cluster state is not needed.
+    #[must_use]
+    pub fn redact_for_viewer(path: &str, response: Response<Body>) -> Response<Body> {
+        let has_messages = !response.headers().contains_key(Status::GRPC_STATUS);
+        let Some(rules) = Redaction::of_responses(path).filter(|_| has_messages) else {
+            return response;
+        };
+        let (store, access) = (Store::default(), Access::default());
+        let redact = move |message: &[u8]| redacted(&Policy::new(&store, &access), rules, message);
+        response.map(|body| body::map_messages(body, redact))
+    }
+
     /// Redacts a response and ends it together with the user's token.
     fn guard_response(
         &self,
@@ -133,12 +147,16 @@ impl Gate {
         let (raft, access) = (self.raft.clone(), user.access.clone());
         let redact = move |message: &[u8]| match redaction {
             None => Ok(message.to_vec()),
-            Some(rules) => Policy::new(&raft.store(), &access)
-                .redact(rules, message)
-                .map_err(|error| Status::internal(format!("invalid response: {error}"))),
+            Some(rules) => redacted(&Policy::new(&raft.store(), &access), rules, message),
         };
         response.map(|body| body::map_messages(body::fail_on(body, self.token_end(user)), redact))
     }
+}
+
+fn redacted(policy: &Policy<'_>, rules: &Redaction, message: &[u8]) -> Result<Vec<u8>, Status> {
+    policy
+        .redact(rules, message)
+        .map_err(|error| Status::internal(format!("invalid response: {error}")))
 }
 
 fn request_status(error: RequestError) -> Status {

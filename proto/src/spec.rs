@@ -4,6 +4,7 @@
 
 pub mod colocation;
 pub mod command;
+pub mod docker_socket;
 pub mod host_path;
 pub mod image_name;
 pub mod label;

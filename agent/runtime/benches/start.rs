@@ -76,6 +76,7 @@ fn time_runtime(runtime: &Runtime, image: &Path, layer: &Path) -> f64 {
         },
         user: String::new(),
         secret_env: None,
+        held_socket: None,
         additional_groups: Vec::new(),
         capabilities: shoal_runtime::security::capability::set(&[], &[]).unwrap(),
         seccomp: shoal_runtime::Seccomp::Default,

@@ -9,6 +9,7 @@ use oci_spec::runtime::Spec;
 
 use crate::exit::ExitStatus;
 use crate::init_config::{IdRange, Rootfs};
+use crate::launch::held_socket::HeldSocket;
 
 /// Logging configuration for a container.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +34,8 @@ pub struct CreateRequest {
     /// File of NUL-terminated `NAME=value` entries that override the spec's environment. It is read
     /// for the command and for every exec, and never copied to the container's state directory.
     pub secret_env: Option<PathBuf>,
+    /// A listening socket that stays open while the container runs, even without an agent.
+    pub held_socket: Option<HeldSocket>,
     /// Root file system.
     pub rootfs: Rootfs,
     /// Logging configuration.

@@ -3,6 +3,7 @@
 //!
 //! Must not depend on `shim` or `init`.
 
+pub(crate) mod held_socket;
 pub(crate) mod mount_lock;
 pub(crate) mod namespace_fds;
 pub(crate) mod settings;

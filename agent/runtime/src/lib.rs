@@ -44,6 +44,7 @@ pub use error::{RuntimeError, SetupError, UserError};
 pub use exec::ExecProcess;
 pub use exit::ExitStatus;
 pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
+pub use launch::held_socket::HeldSocket;
 pub use lease::uptime;
 pub use log::cursor::{CursorReader, LogCursor};
 pub use log::is_log_read;

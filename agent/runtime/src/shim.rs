@@ -111,6 +111,8 @@ struct Shim<'a> {
     /// Pipe on which init reports its exec status.
     outcome: OwnedFd,
     listener: UnixListener,
+    /// The socket on which the agent serves the container. The shim never accepts on it.
+    held_socket: Option<UnixListener>,
     signals: OwnedFd,
     relay: Relay,
     started: Option<SystemTime>,
@@ -148,6 +150,8 @@ impl<'a> Shim<'a> {
             }
         })?;
         let listener = shim_protocol::listen(&settings.dir).context("listen")?;
+        let held_socket = settings.held_socket.as_ref().map(|socket| socket.bind(&settings.dir));
+        let held_socket = held_socket.transpose().context("cannot create the API socket")?;
         let (start_reader, start_pipe) = make_pipe()?;
         let (report, report_out) = UnixStream::pair().context("cannot create a socket")?;
         let (outcome, outcome_out) = make_pipe()?;
@@ -168,6 +172,7 @@ impl<'a> Shim<'a> {
         let init = match forked.context("cannot create new namespaces")? {
             Forked::Child => {
                 drop((start_pipe, report, outcome, outer, listener, cgroup, signals, sink, layer));
+                drop(held_socket);
                 inner.install();
                 init::run(
                     settings,
@@ -194,6 +199,7 @@ impl<'a> Shim<'a> {
             report,
             outcome,
             listener,
+            held_socket,
             signals,
             relay,
             started: None,

@@ -58,6 +58,8 @@ pub(crate) enum Request {
     Lease,
     /// Attaches to stdio. The first payload byte is 1 to attach stdin, otherwise 0.
     Attach,
+    /// Requests the held socket, whose descriptor follows the response.
+    HeldSocket,
 }
 
 impl Request {
@@ -70,6 +72,7 @@ impl Request {
             Self::Exec => b'E',
             Self::Attach => b'A',
             Self::Lease => b'L',
+            Self::HeldSocket => b'H',
         }
     }
 
@@ -82,6 +85,7 @@ impl Request {
             Self::Exec,
             Self::Attach,
             Self::Lease,
+            Self::HeldSocket,
         ];
         all.into_iter()
             .find(|request| request.byte() == byte)

@@ -3,7 +3,7 @@
 use http::{HeaderMap, Request, Response};
 use shoal_manager::Gate;
 use shoal_proto::StatusExt as _;
-use shoal_proto::v1::ErrorReason;
+use shoal_proto::v1::{ErrorReason, UserRole};
 use shoal_rpc::auth::{Principal, authorize};
 use shoal_rpc::client::Transport;
 use tokio_util::task::TaskTracker;
@@ -102,9 +102,13 @@ impl UserApi {
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
         let gate = match self.role.running() {
             Some(manager) => manager.gate.clone(),
-            // Only a local admin needs no manager to check the call.
+            // Local admins and viewers have permissions that do not depend on the cluster state.
             None if user.is_admin() && user.token.is_none() => {
                 return self.route(principal, request).await;
+            }
+            None if user.access.role() == UserRole::Viewer && user.token.is_none() => {
+                let path = request.uri().path().to_owned();
+                return Ok(Gate::redact_for_viewer(&path, self.route(principal, request).await?));
             }
             None => self.gate().await?,
         };

@@ -6,6 +6,7 @@ mod cdi;
 mod commit;
 mod devices;
 pub(crate) mod dns_clients;
+mod docker_socket;
 pub(crate) mod etc_files;
 pub(crate) mod health;
 pub(crate) mod hook;

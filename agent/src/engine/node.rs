@@ -2,6 +2,7 @@
 
 mod cluster_view;
 pub(crate) mod disk;
+mod docker_sockets;
 mod health_results;
 mod ingress_drain;
 mod leader_client;
@@ -39,6 +40,7 @@ use tokio::sync::watch;
 use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
+pub(crate) use docker_sockets::DockerSockets;
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
 pub(crate) use leader_client::{LeaderClient, LeaderError};
@@ -93,6 +95,7 @@ pub(crate) struct Shared {
     /// Problems for which the managers raise alerts.
     pub(crate) warnings: watch::Sender<NodeWarnings>,
     pub(crate) payloads: Payloads,
+    pub(crate) docker_sockets: DockerSockets,
     /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,
     /// Engine labels from the agent's configuration.

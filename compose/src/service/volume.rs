@@ -1,5 +1,6 @@
 //! Converts a service's `volumes:` and `tmpfs:` to mounts.
 
+use shoal_proto::spec::docker_socket::VIEWER_SOURCE;
 use shoal_proto::v1::{Mount, MountType};
 
 use super::deploy::bytes;
@@ -23,6 +24,7 @@ pub(super) fn read(
         let mount = read_mount(names, Section::new(&path, item), log);
         mounts.extend(mount.inspect(|mount| check(&path, item.location, mount, log)));
     }
+    restrict_docker_socket(service, &mut mounts, log);
     let path = service.key_path("tmpfs");
     for item in service.items("tmpfs") {
         let mount = tmpfs(&path, item.location, item.as_text().unwrap_or_default(), log);
@@ -52,10 +54,16 @@ fn tmpfs(path: &str, place: SourceLocation, entry: &str, log: &mut Log) -> Mount
     mount
 }
 
-/// Returns whether `source` is the Docker socket. Repeated slashes, as in the `//var/run` form for
-/// Windows shells, are ignored.
-fn is_docker_socket(source: &str) -> bool {
-    ["/var/run/docker.sock", "/run/docker.sock"].contains(&path::clean(source).as_str())
+/// Applies `x-shoal-docker-socket` to the service's mounts of the Docker socket.
+fn restrict_docker_socket(service: &mut Section<'_>, mounts: &mut [Mount], log: &mut Log) {
+    const KEY: &str = "x-shoal-docker-socket";
+    let mut sockets =
+        mounts.iter_mut().filter(|mount| mount.docker_socket_role().is_some()).peekable();
+    if sockets.peek().is_none() {
+        service.reject(KEY, "requires /var/run/docker.sock in the service's own volumes", log);
+    } else if service.text(KEY).as_deref() == Some("viewer") {
+        sockets.for_each(|mount| VIEWER_SOURCE.clone_into(&mut mount.source));
+    }
 }
 
 /// Validates a subpath within a volume or image.
@@ -81,11 +89,6 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
     });
     let place = section.location_of("source").unwrap_or(section.location());
     let source = section.text("source").unwrap_or_default();
-    if kind == Some(MountType::Bind) && is_docker_socket(&source) {
-        let rule =
-            "is the Docker socket, and the Docker API is not supported yet; remove the mount";
-        log.error(place, format!("{}: {source} {rule}", section.path()));
-    }
     if kind == Some(MountType::Bind) && path::is_windows(&source) {
         let rule =
             "is a Windows path; use a path on the node, or ./DIR relative to the compose file";

@@ -131,6 +131,7 @@ pub(super) const SERVICE: &[Attribute] = &[
     ),
     attr("volumes_from", STRINGS),
     attr("working_dir", Kind::Text),
+    attr("x-shoal-docker-socket", Kind::Choice(&["admin", "viewer"])),
     attr("x-shoal-fencing", Kind::Bool),
     attr("x-shoal-ingress", ROUTES),
     attr("x-shoal-on-unhealthy", Kind::Choice(&["report", "restart"])),

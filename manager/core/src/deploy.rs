@@ -13,6 +13,7 @@ mod semantics;
 mod service;
 mod source_location;
 mod stack;
+mod traefik;
 mod validate;
 mod volume;
 mod writers;

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use super::held_socket::HeldSocket;
 use crate::cgroup;
 use crate::error::{Context, SetupError};
 use crate::init_config::IdRange;
@@ -53,6 +54,7 @@ pub(crate) struct Settings {
     pub(crate) cgroup: PathBuf,
     /// Directory of the container's writable layer.
     pub(crate) layer: PathBuf,
+    pub(crate) held_socket: Option<HeldSocket>,
     /// The cgroup v1 files through which a process joins the container's cgroups.
     pub(crate) tasks: Vec<PathBuf>,
 }
@@ -130,6 +132,7 @@ impl Settings {
             ids.unwrap_or_default().into(),
             self.cgroup.clone().into(),
             self.layer.clone().into(),
+            self.held_socket.as_ref().map(HeldSocket::to_arg).unwrap_or_default().into(),
         ];
         values.extend(self.tasks.iter().map(|path| path.clone().into()));
         values.join(OsStr::new("\0")).into_vec()
@@ -157,6 +160,7 @@ impl Settings {
         };
         let cgroup = args.next()?.into();
         let layer = args.next()?.into();
+        let held_socket = HeldSocket::from_arg(args.next()?.to_str()?);
         let tasks = args.map(PathBuf::from).collect();
         Some(Self {
             dir,
@@ -170,6 +174,7 @@ impl Settings {
             ids,
             cgroup,
             layer,
+            held_socket,
             tasks,
         })
     }
@@ -193,6 +198,7 @@ mod tests {
             ids: Some(IdRange { uid: 100_000, gid: 200_000, count: 65_536 }),
             cgroup: "/sys/box".into(),
             layer: "/layers/box".into(),
+            held_socket: Some(HeldSocket { name: "a.sock".to_owned(), uid: 1, gid: 2, mode: 3 }),
             tasks: ["/sys/cpu/tasks", "/sys/pids/tasks"].map(PathBuf::from).into(),
         };
         let decoded = Settings::decode(&sent.encode()).unwrap();

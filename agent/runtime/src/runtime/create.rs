@@ -109,6 +109,7 @@ impl Runtime {
             oom_file: group.oom_file().unwrap_or_default(),
             cgroup: group.v2().unwrap_or_default(),
             layer: upperdir_lock::upper_dir(&request.rootfs).to_owned(),
+            held_socket: request.held_socket.clone(),
             tasks: group.tasks_files(),
             ids: request.namespaces.user,
         }

@@ -1,7 +1,8 @@
 //! Client for shim requests: exec, attach and control messages.
 
 use std::io;
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Runtime;
@@ -92,6 +93,25 @@ impl Runtime {
             RuntimeError::Setup(format!("shim returned an invalid exec PID: {pid}"))
         })?;
         Ok((ExecProcess::new(Process::from_pidfd(pid, handle)), reader, writer))
+    }
+
+    /// Returns the path of a container's [`HeldSocket`](crate::HeldSocket) with this file name.
+    #[must_use]
+    pub fn socket_path(&self, id: &str, name: &str) -> PathBuf {
+        self.dir(id).join(name)
+    }
+
+    /// Returns a duplicate of the listener that the container's shim holds.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the container has exited or has no such socket.
+    pub fn held_socket(&self, id: &str) -> Result<UnixListener, RuntimeError> {
+        let (connection, _) = self.open_stream(id, Request::HeldSocket, &[])?;
+        sys::receive_descriptor(&connection)
+            .and_then(|(_, socket)| socket.ok_or_else(|| io::ErrorKind::InvalidData.into()))
+            .map(UnixListener::from)
+            .map_err(|source| RuntimeError::Shim { id: id.to_owned(), source })
     }
 
     /// Sends a request and returns the connection, ready for streaming, with the response payload.

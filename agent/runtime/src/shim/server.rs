@@ -109,6 +109,7 @@ impl Shim<'_> {
                 shim_protocol::FAILED,
                 "too many clients are waiting for the container".to_owned(),
             )),
+            Request::HeldSocket => return self.send_held_socket(connection),
             Request::Exec => return self.exec(connection, payload),
             Request::Attach => return self.attach(connection, payload),
         };
@@ -178,6 +179,18 @@ impl Shim<'_> {
             self.watchdog.insert(keeper).set(millis).map_err(failed)?;
         }
         Ok(String::new())
+    }
+
+    fn send_held_socket(&self, mut connection: UnixStream) {
+        // Ignore errors: the client may have disconnected.
+        let _ = match &self.held_socket {
+            Some(socket) => {
+                shim_protocol::reply(&mut connection, shim_protocol::OK, &[]).and_then(|()| {
+                    sys::send_descriptor(&connection, shim_protocol::OK, socket.as_fd())
+                })
+            }
+            None => shim_protocol::reply(&mut connection, shim_protocol::FAILED, b"no held socket"),
+        };
     }
 
     fn attach(&mut self, mut connection: UnixStream, payload: &[u8]) {

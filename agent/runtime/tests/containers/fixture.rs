@@ -83,6 +83,7 @@ impl Fixture {
             },
             user: String::new(),
             secret_env: None,
+            held_socket: None,
             additional_groups: Vec::new(),
             capabilities: shoal_runtime::security::capability::set(&[], &[]).unwrap(),
             seccomp: shoal_runtime::Seccomp::Default,

@@ -16,6 +16,7 @@ use shoal_proto::spec::tmpfs;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
 
+use super::docker_socket::SocketMounts;
 use super::mount_sources::{MountSources, normalize};
 use super::{image_mounts, secret_config_paths};
 use crate::engine::node::{Node, Volumes};
@@ -173,7 +174,10 @@ pub(crate) async fn create_volumes(
 ) -> Result<(), String> {
     for mount in effective_mounts(spec, image)? {
         let is_missing = mount.r#type() == MountType::Bind && !Path::new(&mount.source).exists();
-        if is_missing && is_file(snapshot, &mount.target) {
+        if is_missing
+            && node.docker_sockets.role(&mount).is_none()
+            && is_file(snapshot, &mount.target)
+        {
             let Mount { source, target, .. } = &mount;
             return Err(format!(
                 "bind mount: {source} does not exist on this node, and {target} is a file in the image"
@@ -194,7 +198,7 @@ fn is_file(snapshot: &Snapshot, target: &str) -> bool {
 }
 
 /// Returns the filesystem view of a stopped container: its layers, volumes and bind mounts. Image
-/// mounts exist only while it runs.
+/// mounts and the Docker socket exist only while it runs.
 pub(crate) fn stopped_files(
     node: &Node,
     id: &str,
@@ -202,7 +206,8 @@ pub(crate) fn stopped_files(
     image: &ImageConfiguration,
     rootfs: Rootfs,
 ) -> Result<StoppedFiles, String> {
-    let all = effective_mounts(spec, image)?;
+    let mut all = effective_mounts(spec, image)?;
+    SocketMounts::extract(node, &mut all);
     let is_persistent =
         |mount: &Mount| !matches!(mount.r#type(), MountType::Tmpfs | MountType::Image);
     let kept = all.iter().filter_map(|mount| {

@@ -15,6 +15,7 @@ use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams};
 
+use super::docker_socket::SocketMounts;
 use super::mount_sources::MountSources;
 use super::namespaces::{UnknownMode, namespaces};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
@@ -177,7 +178,8 @@ pub(crate) fn build(
         _ => None,
     };
     let hostname = shared.as_ref().unwrap_or(&sandbox.hostname);
-    let requested = mounts::effective_mounts(spec, image)?;
+    let mut requested = mounts::effective_mounts(spec, image)?;
+    let docker_socket = SocketMounts::extract(node, &mut requested);
     let cdi_mounts: Vec<_> = edits.mounts.iter().map(cdi::Bind::as_mount).collect();
     let all = [&requested[..], &cdi_mounts].concat();
     let sources = mounts::prepare_sources(node, id, &requested, &all, spec)?;
@@ -195,6 +197,9 @@ pub(crate) fn build(
     sources.log_symlinks(id, spec);
     sources.record(id)?;
     mounts.extend(mounts::with_etc_files(mounts::with_files(built, &sandbox.files), etc_files));
+    if let Some(socket) = &docker_socket {
+        mounts.extend(socket.mounts(node, id)?);
+    }
     for (bind, mount) in edits.mounts.iter().zip(&cdi_mounts) {
         let traced = sources.find(mount)?.ok_or("a device's mount has no source")?;
         let (source, extra) = sources.source_and_options(mount, traced)?;
@@ -233,7 +238,9 @@ pub(crate) fn build(
     let log = log::prepare(node, wanted, &options.args).map_err(|error| error.to_string())?;
     let mut built = spec::build(options).map_err(|error| error.to_string())?;
     built.set_hooks(hooks(&edits)?);
+    let socket = docker_socket.map(|mounts| mounts.socket(node, &rootfs, &user, namespaces.user));
     Ok(CreateRequest {
+        held_socket: socket.transpose()?,
         secret_env: Some(node.payloads.env_file(id)).filter(|path| path.exists()),
         spec: built,
         rootfs,

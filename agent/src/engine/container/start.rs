@@ -61,6 +61,7 @@ pub(crate) async fn start<T>(
     // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
     let request = request.map_err(StartError::Setup)?;
+    let has_socket = request.held_socket.is_some();
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let created = blocking(move || runtime.create(&id, request)).await;
@@ -70,6 +71,10 @@ pub(crate) async fn start<T>(
         }
         error @ StartError::Exec { .. } => error,
     })?;
+    if has_socket {
+        // If the agent is stopping, its successor finds the socket.
+        let _ = node.docker_sockets.created.send(params.id.to_owned());
+    }
     if params.sandbox.namespaces.network == Namespace::Private {
         let attached = attach(node, params.id, spec, &created.netns.path(), interfaces).await;
         attached.map_err(|error| StartError::Setup(error.to_string()))?;

@@ -310,8 +310,15 @@ pub(crate) fn labels(
         ("com.docker.swarm.task.name", name(task)),
     ];
     let service = in_stack.filter(|_| !stack.is_empty());
-    let service = service.map(|name| ("com.docker.compose.service", name.to_owned()));
-    let own = own.into_iter().chain(service);
+    // Without com.docker.compose.config-hash, `docker compose` leaves these containers alone.
+    let compose = service.into_iter().flat_map(|name| {
+        [
+            ("com.docker.compose.service", name.to_owned()),
+            ("com.docker.compose.container-number", task.slot.max(1).to_string()),
+            ("com.docker.compose.oneoff", "False".to_owned()),
+        ]
+    });
+    let own = own.into_iter().chain(compose);
     labels.extend(own.map(|(name, value)| (name.to_owned(), value)));
     labels
 }

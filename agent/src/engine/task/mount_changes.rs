@@ -45,8 +45,11 @@ fn inode(path: &str) -> Option<(u64, u64)> {
 /// Records the sources that a container has just mounted.
 pub(super) async fn record_sources(node: &Node, task: &str, spec: &ContainerSpec) {
     // Paths in procfs depend on the process that resolves them.
-    let is_tracked =
-        |mount: &&Mount| mount.r#type() == MountType::Bind && !mount.source.starts_with("/proc/");
+    let is_tracked = |mount: &&Mount| {
+        mount.r#type() == MountType::Bind
+            && !mount.source.starts_with("/proc/")
+            && node.docker_sockets.role(mount).is_none()
+    };
     let binds: Vec<Mount> = spec.mounts.iter().filter(is_tracked).cloned().collect();
     if binds.is_empty() {
         return;

@@ -7,6 +7,7 @@ use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSpec, UpdateFailureAction, 
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
+use crate::volume::mounts;
 use crate::{revision, stack_history};
 
 impl Policy<'_> {
@@ -135,6 +136,12 @@ impl Policy<'_> {
 
     fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
         let (old, name) = (self.store.service(service.id), &service.spec.name);
+        if let Some(old) = old.filter(|old| old.spec != service.spec)
+            && mounts::of_service(old).any(|mount| mount.docker_socket_role().is_some())
+        {
+            let subject = format!("changing service {name}, which mounts the Docker socket,");
+            return Err(Denied::Admin { subject });
+        }
         // A deployer may scale, restart and remove a service to which an admin gave more access.
         if old.is_some_and(|old| without_counts(&old.spec) == without_counts(&service.spec)) {
             return Ok(());

@@ -21,6 +21,9 @@ impl Policy<'_> {
         match mount.r#type() {
             MountType::Tmpfs => Ok(()),
             MountType::Image => self.check_image_use(source),
+            MountType::Bind if mount.docker_socket_role().is_some() => {
+                Err(Denied::Admin { subject: "a mount of the Docker socket".to_owned() })
+            }
             MountType::Bind if !mount.subpath.is_empty() => {
                 self.require_host("a subpath of a bind mount")
             }

@@ -1,0 +1,58 @@
+//! Gives a container that mounts the Docker socket a socket of its own
+//! (docs/internals/decisions/0064).
+
+use std::path::Path;
+
+use oci_spec::runtime::Mount as OciMount;
+use shoal_proto::v1::{Mount, UserRole};
+use shoal_runtime::{HeldSocket, IdRange, Rootfs, spec};
+
+use crate::engine::node::{DockerSockets, Node};
+
+/// A container's mounts of the Docker socket.
+pub(super) struct SocketMounts {
+    /// The lowest role that any of the mounts asks for.
+    role: UserRole,
+    targets: Vec<String>,
+}
+
+impl SocketMounts {
+    /// Removes the mounts of the Docker socket from `mounts`. Returns `None` if there are none.
+    pub(super) fn extract(node: &Node, mounts: &mut Vec<Mount>) -> Option<Self> {
+        let role = mounts.iter().filter_map(|mount| node.docker_sockets.role(mount)).min()?;
+        let sockets = mounts.extract_if(.., |mount| node.docker_sockets.role(mount).is_some());
+        Some(Self { role, targets: sockets.map(|mount| mount.target).collect() })
+    }
+
+    /// Returns the OCI mounts. They are writable, because some entrypoints change the socket's
+    /// owner, which affects no other container.
+    pub(super) fn mounts(&self, node: &Node, id: &str) -> Result<Vec<OciMount>, String> {
+        let source = node.runtime.socket_path(id, &DockerSockets::file_name(self.role));
+        let mount = |target: &String| {
+            spec::mount("bind", &source, Path::new(target), &["bind", "rprivate", "rw"])
+                .map_err(|error| error.to_string())
+        };
+        self.targets.iter().map(mount).collect()
+    }
+
+    /// Describes the socket. The container's `user` owns it, because a file that was written for
+    /// Docker adds that user to a group whose GID means nothing here.
+    pub(super) fn socket(
+        &self,
+        node: &Node,
+        rootfs: &Rootfs,
+        user: &str,
+        ids: Option<IdRange>,
+    ) -> Result<HeldSocket, String> {
+        let uid = match user {
+            "" => 0,
+            _ => node.runtime.resolve_user(rootfs, user).map_err(|error| error.to_string())?.0,
+        };
+        Ok(HeldSocket {
+            name: DockerSockets::file_name(self.role),
+            uid: uid.saturating_add(ids.map_or(0, |ids| ids.uid)),
+            gid: node.docker_sockets.group.saturating_add(ids.map_or(0, |ids| ids.gid)),
+            mode: if self.role == UserRole::Viewer { 0o666 } else { 0o660 },
+        })
+    }
+}
