@@ -4,14 +4,11 @@
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
+need_docker_clients
 # Some scenarios also run on Docker Compose. Debian 12 packages only version 1.
-PATH=$PWD/target/compose/bin:$PATH:/usr/libexec/docker/cli-plugins
-if ! [[ $(docker-compose version --short 2>/dev/null) =~ ^v?([2-9]|[1-9][0-9])\. ]]; then
-    command -v micromamba >/dev/null ||
-        fail "Docker Compose 2 or later is required: put docker-compose on PATH, or install micromamba"
-    say "installing Docker Compose"
-    micromamba create -q -y -p "$PWD/target/compose" --override-channels -c conda-forge 'docker-compose>=2'
-fi
+mkdir -p target/compose/bin
+ln -sf "$PWD/target/test-images/docker-clients/bin/docker-compose" target/compose/bin
+PATH=$PWD/target/compose/bin:$PATH
 # The backup scenario needs "rclone serve s3" (version 1.65), which Debian 12 lacks.
 PATH=$PWD/target/rclone/bin:$PATH
 if [[ $(rclone serve s3 --help 2>/dev/null) != *--auth-key* ]]; then

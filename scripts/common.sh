@@ -62,6 +62,45 @@ need_rsyslog() {
     [ ! -d /run/systemd/system ] || as_root systemctl disable -q --now syslog.socket rsyslog.service
 }
 
+# Unpacks the distribution's Docker CLI into target/test-images. Installing the package would start
+# dockerd and could replace the user's own Docker.
+need_docker_cli() {
+    local cli=target/test-images/docker-debian/docker dir
+    if $cli --version >/dev/null 2>&1; then return; fi
+    command -v apt-get >/dev/null || fail "the Docker CLI is missing: copy it to $cli"
+    say "fetching the Docker CLI"
+    dir=$(mktemp -d)
+    # The CLI has had its own package since Debian 13. The package lists may be missing or stale.
+    download() { (cd "$dir" && { apt-get download -q docker-cli || apt-get download -q docker.io; }); }
+    download >/dev/null 2>&1 || { as_root apt-get update -q >/dev/null && download >/dev/null; } ||
+        fail "cannot download the Docker CLI (see above)"
+    dpkg-deb --fsys-tarfile "$dir"/*.deb | tar -x -C "$dir" ./usr/bin/docker
+    install -D "$dir/usr/bin/docker" $cli
+    rm -rf "$dir"
+}
+
+# Installs a current Docker CLI, Compose and Traefik into target/test-images.
+need_docker_clients() {
+    local home=$PWD/target/test-images/docker-clients
+    if [ -x "$home/bin/docker" ] && [ -x "$home/bin/docker-compose" ] && [ -x "$home/bin/traefik" ]; then return; fi
+    command -v micromamba >/dev/null ||
+        fail "install micromamba, or copy a current docker, docker-compose and traefik to $home/bin"
+    say "installing the current Docker CLI, Compose and Traefik"
+    rm -rf "$home"
+    micromamba create -q -y -p "$home" --override-channels -c conda-forge docker-cli=29 docker-compose=5 traefik=3
+}
+
+# pip_install NAME REQUIREMENTS PACKAGE...: installs Python packages into target/test-images/NAME.
+pip_install() {
+    local dir=target/test-images/$1
+    if cmp -s "$2" "$dir/requirements.txt"; then return; fi
+    need pip3 python3-pip
+    say "installing the Python packages of $2"
+    rm -rf "$dir"
+    pip3 install -q --no-compile --target "$dir" -r "${@:2}"
+    cp "$2" "$dir/requirements.txt"
+}
+
 # Checks the Rust toolchain, and installs a linker and a C compiler.
 need_to_build() {
     command -v cargo >/dev/null || fail "cargo not found: install Rust first, see https://rustup.rs"

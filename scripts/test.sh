@@ -13,6 +13,7 @@ need ps procps git git xz xz-utils bzip2 bzip2 rsync rsync /etc/services netbase
 need_sshd
 need_rsyslog
 need_browser
+need_docker_cli
 # Compatibility tests compare Shoal with Docker. Do not install Docker under systemd, where the
 # package would start the daemon and change the host's firewall.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman skopeo skopeo) || say "Docker is not available; skipping the comparison tests"
@@ -22,14 +23,8 @@ need_browser
 cargo_tool nextest 0.9.148 || say "cargo-nextest is not available; running the tests sequentially"
 
 mkdir -p target/test-images
-grpc=target/test-images/python-grpc
-if ! cmp -s examples/python-client/requirements.txt $grpc/requirements.txt; then
-    need pip3 python3-pip
-    say "installing the Python gRPC client"
-    rm -rf $grpc
-    pip3 install -q --no-compile --target $grpc -r examples/python-client/requirements.txt grpcio-reflection==1.86.0
-    cp examples/python-client/requirements.txt $grpc
-fi
+pip_install python-grpc examples/python-client/requirements.txt grpcio-reflection==1.86.0
+pip_install python-docker tests/tests/docker_api/python/requirements.txt
 # Download the test images in the background.
 examples/images/pack.sh target/test-images >target/test-images/log 2>&1 &
 images=$!

@@ -13,6 +13,7 @@ mod container_names;
 mod containers;
 mod data_safety;
 mod docker;
+mod docker_api;
 mod docker_scripts;
 mod image;
 mod ingress;

@@ -1,0 +1,3 @@
+//! The Docker Engine API, tested with real Docker clients.
+
+mod images;

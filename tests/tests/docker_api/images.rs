@@ -1,0 +1,1 @@
+//! Images, registries and commits through the Docker CLI.
