@@ -2628,6 +2628,9 @@ pub struct Vip {
     /// its own address. It is load balanced only while other tasks serve in place of that task.
     #[prost(bool, tag = "4")]
     pub stable: bool,
+    /// Prefix length of the network's IPv4 subnet. Filled in by the control API.
+    #[prost(uint32, tag = "130")]
+    pub prefix_length: u32,
 }
 impl ::prost::Name for Vip {
     const NAME: &'static str = "Vip";
@@ -3385,7 +3388,8 @@ pub struct Stack {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<StackSpec>,
-    /// Number of the latest revision, starting at 1. A deploy that changes nothing keeps it.
+    /// Number of the latest revision, starting at 1. A deploy that changes nothing keeps it. 0 for a
+    /// stack that exists only because objects are labeled with its name, as by `docker stack deploy`.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     #[prost(bool, tag = "5")]
@@ -11184,6 +11188,9 @@ pub struct UpdateNodeRequest {
     /// Drain the node even if services cannot leave it because of their data.
     #[prost(bool, tag = "6")]
     pub accept_impact: bool,
+    /// Fail with ABORTED unless the node has this version. 0 skips the check.
+    #[prost(uint64, tag = "130")]
+    pub version: u64,
 }
 impl ::prost::Name for UpdateNodeRequest {
     const NAME: &'static str = "UpdateNodeRequest";
@@ -12121,6 +12128,9 @@ pub struct ListTasksRequest {
     /// Leave out `Task.spec`, which is most of a task's size.
     #[prost(bool, tag = "10")]
     pub omit_specs: bool,
+    /// Only list tasks whose ID starts with this prefix.
+    #[prost(string, tag = "130")]
+    pub id_prefix: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListTasksRequest {
     const NAME: &'static str = "ListTasksRequest";
@@ -13323,7 +13333,8 @@ pub mod control_client {
                 .insert(GrpcMethod::new("shoal.v1.Control", "GetService"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates a service outside any stack.
+        /// Creates a service. It belongs to the stack that its "com.docker.stack.namespace" label names,
+        /// if any. The same applies to new networks, secrets and configs.
         pub async fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
@@ -14252,7 +14263,8 @@ pub mod control_server {
             tonic::Response<super::GetServiceResponse>,
             tonic::Status,
         >;
-        /// Creates a service outside any stack.
+        /// Creates a service. It belongs to the stack that its "com.docker.stack.namespace" label names,
+        /// if any. The same applies to new networks, secrets and configs.
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
