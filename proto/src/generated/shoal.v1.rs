@@ -6999,6 +6999,50 @@ impl ::prost::Name for ResolveImageResponse {
         "/shoal.v1.ResolveImageResponse".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectRemoteImageRequest {
+    /// Image reference. The tag defaults to "latest".
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// Registry credentials; see PullImageRequest.
+    #[prost(message, optional, tag = "2")]
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
+}
+impl ::prost::Name for InspectRemoteImageRequest {
+    const NAME: &'static str = "InspectRemoteImageRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InspectRemoteImageRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InspectRemoteImageRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InspectRemoteImageResponse {
+    /// Digest of the manifest or index.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// Media type of the manifest or index.
+    #[prost(string, tag = "2")]
+    pub media_type: ::prost::alloc::string::String,
+    /// Size of the manifest or index.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// Platforms that the image supports.
+    #[prost(message, repeated, tag = "4")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+}
+impl ::prost::Name for InspectRemoteImageResponse {
+    const NAME: &'static str = "InspectRemoteImageResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.InspectRemoteImageResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.InspectRemoteImageResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicateImageRequest {
     /// Image reference, including a digest.
@@ -7116,14 +7160,14 @@ impl ::prost::Name for LayerProgress {
         "/shoal.v1.LayerProgress".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PullImageProgress {
     #[prost(oneof = "pull_image_progress::Progress", tags = "1, 2, 3")]
     pub progress: ::core::option::Option<pull_image_progress::Progress>,
 }
 /// Nested message and enum types in `PullImageProgress`.
 pub mod pull_image_progress {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Progress {
         /// Digest that the reference resolved to.
         #[prost(string, tag = "1")]
@@ -7168,6 +7212,9 @@ impl ::prost::Name for PushImageRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushImageProgress {
+    /// Size of the pushed manifest or index. Set with `done`.
+    #[prost(uint64, tag = "120")]
+    pub manifest_bytes: u64,
     #[prost(oneof = "push_image_progress::Progress", tags = "1, 2")]
     pub progress: ::core::option::Option<push_image_progress::Progress>,
 }
@@ -7314,7 +7361,7 @@ impl ::prost::Name for ImportImageRequest {
         "/shoal.v1.ImportImageRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImportImageResponse {
     #[prost(message, optional, tag = "1")]
     pub image: ::core::option::Option<ImageSummary>,
@@ -7337,6 +7384,9 @@ pub struct ListImagesRequest {
     /// Node name or ID, or "*" for all nodes. Defaults to the node that receives the call.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// Also return each image's labels and number of containers.
+    #[prost(bool, tag = "120")]
+    pub details: bool,
 }
 impl ::prost::Name for ListImagesRequest {
     const NAME: &'static str = "ListImagesRequest";
@@ -7366,7 +7416,7 @@ impl ::prost::Name for ListImagesResponse {
         "/shoal.v1.ListImagesResponse".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageSummary {
     /// Digest of the image's configuration.
     #[prost(string, tag = "1")]
@@ -7389,6 +7439,15 @@ pub struct ImageSummary {
     /// Name of the node. Set only by ListImages.
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
+    /// The image's labels. Set only by ListImages with `details`.
+    #[prost(btree_map = "string, string", tag = "120")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Number of containers that use the image. Set only by ListImages with `details`.
+    #[prost(uint64, tag = "121")]
+    pub containers: u64,
 }
 impl ::prost::Name for ImageSummary {
     const NAME: &'static str = "ImageSummary";
@@ -7834,7 +7893,32 @@ pub mod images_client {
                 .insert(GrpcMethod::new("shoal.v1.Images", "ResolveImage"));
             self.inner.unary(req, path, codec).await
         }
-        /// Pulls an image and streams the progress.
+        /// Describes an image in its registry without pulling it.
+        pub async fn inspect_remote_image(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectRemoteImageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectRemoteImageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Images/InspectRemoteImage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Images", "InspectRemoteImage"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Pulls an image and streams the progress. Damaged layers are downloaded again.
         pub async fn pull_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PullImageRequest>,
@@ -8187,13 +8271,21 @@ pub mod images_server {
             tonic::Response<super::ResolveImageResponse>,
             tonic::Status,
         >;
+        /// Describes an image in its registry without pulling it.
+        async fn inspect_remote_image(
+            &self,
+            request: tonic::Request<super::InspectRemoteImageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InspectRemoteImageResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the PullImage method.
         type PullImageStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PullImageProgress, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Pulls an image and streams the progress.
+        /// Pulls an image and streams the progress. Damaged layers are downloaded again.
         async fn pull_image(
             &self,
             request: tonic::Request<super::PullImageRequest>,
@@ -8451,6 +8543,51 @@ pub mod images_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResolveImageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Images/InspectRemoteImage" => {
+                    #[allow(non_camel_case_types)]
+                    struct InspectRemoteImageSvc<T: Images>(pub Arc<T>);
+                    impl<
+                        T: Images,
+                    > tonic::server::UnaryService<super::InspectRemoteImageRequest>
+                    for InspectRemoteImageSvc<T> {
+                        type Response = super::InspectRemoteImageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectRemoteImageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Images>::inspect_remote_image(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InspectRemoteImageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -20863,6 +21000,10 @@ pub struct CommitContainerRequest {
     /// Do not pause the container during the commit.
     #[prost(bool, tag = "6")]
     pub no_pause: bool,
+    /// Settings that override the container's, as the JSON `config` object of an image (OCI
+    /// image-spec, config.md). Applied before `changes`.
+    #[prost(string, tag = "120")]
+    pub config: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CommitContainerRequest {
     const NAME: &'static str = "CommitContainerRequest";
@@ -20977,7 +21118,7 @@ impl ::prost::Name for DiskUsageResponse {
     }
 }
 /// Disk usage of one image.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageUsage {
     #[prost(message, optional, tag = "1")]
     pub image: ::core::option::Option<ImageSummary>,

@@ -178,6 +178,7 @@ const DISPATCHER: &[Method] = &[
 const IMAGES: &[Method] = &[
     rpc("CheckLogin", Operator, Node).deployer().audit(Audit::Never),
     rpc("ResolveImage", Operator, Node).idempotent().deployer().audit(Audit::Never),
+    rpc("InspectRemoteImage", Operator, Node).idempotent().audit(Audit::Never),
     rpc("PullImage", Operator, Node).deployer(),
     rpc("ReplicateImage", Operator, Node).deployer().audit(Audit::Never).cancel_on_disconnect(),
     rpc("CreateImageIndex", Operator, Node).deployer().cancel_on_disconnect(),
