@@ -473,13 +473,13 @@ impl Config {
     /// Returns the name that distinguishes this agent's host resources from other agents'. Empty
     /// for the default data directory.
     pub(crate) fn instance(&self) -> String {
-        use std::hash::{DefaultHasher, Hash, Hasher};
         if self.data_dir == Path::new(DEFAULT_DATA_DIR) {
             return String::new();
         }
-        let mut hasher = DefaultHasher::new();
-        self.data_dir.hash(&mut hasher);
-        format!("{:016x}", hasher.finish())[..6].to_owned()
+        // A trailing or doubled slash must not change the name.
+        let path: PathBuf = self.data_dir.components().collect();
+        format!("{:016x}", shoal_proto::stable_hash(path.as_os_str().as_encoded_bytes()))[..6]
+            .to_owned()
     }
 }
 

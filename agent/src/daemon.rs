@@ -61,13 +61,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     check_root()?;
+    // Check before locking, which writes to the directory.
+    data_version::check(&config.data_dir)?;
     host::raise_sysctl_limits();
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let _data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
-    data_version::check(&config.data_dir)?;
-    data_version::write_version(&config.data_dir)?;
+    data_version::migrate(&config.data_dir)?;
 
     membership::check(&config)?;
     let listener = address::listen(&config).await?;
@@ -177,11 +178,20 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         run_member(&config, membership, &node, Arc::clone(&tasks), &role, &managers, credentials_tx)
             .await
     };
+    let host_state = tokio::sync::OnceCell::new();
+    let is_host_shutdown = || host_state.get_or_init(systemd::is_shutting_down);
+    // The session keeps running during the announcement.
+    let terminated = async {
+        terminate.recv().await;
+        if !*is_host_shutdown().await {
+            managers.announce_restart().await;
+        }
+    };
     let result = tokio::select! {
         result = &mut local_api => result.map_err(anyhow::Error::from).flatten(),
         result = &mut nodes => result.map_err(anyhow::Error::from).flatten(),
         failed = part => failed.map(|never| match never {}),
-        _ = terminate.recv() => Ok(()),
+        () = terminated => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
     stop.cancel();
@@ -199,7 +209,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
     }
     let tasks = tasks.lock().await;
-    if systemd::is_shutting_down().await {
+    if *is_host_shutdown().await {
         shutdown::stop_containers(&tasks, &standalone).await;
     } else {
         close(&config, &node, &tasks, &standalone).await;

@@ -42,6 +42,7 @@ pub(crate) fn describe(
             pids: 0,
         }),
         agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+        protocol: shoal_proto::PROTOCOL_VERSION,
         kernel_version: read_trimmed("/proc/sys/kernel/osrelease"),
         operating_system: operating_system(),
         host_routes: Vec::new(),

@@ -171,6 +171,7 @@ async fn run_session(
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.inventory();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
+    let mut announcement = managers.announcement();
     let mut warnings = node.warnings.subscribe();
     let mut hosts = node.peer_addresses.subscribe();
     let mut conflicts = node.network.port_conflicts();
@@ -186,12 +187,13 @@ async fn run_session(
     description.host_routes.push(node.fabric.network().subnet.to_string());
     description.trusted_roots = credentials.current().trusted_roots();
     let mut advertised = node.advertised.clone();
+    let announced = announcement.borrow().clone();
     let hello = Hello {
         node_name: node.name.clone(),
         advertise_address: advertised.borrow_and_update().clone(),
         description: Some(description),
         protocol: PROTOCOL_VERSION,
-        unschedulable_reason: unschedulable_reason.borrow_and_update().clone(),
+        unschedulable_reason: announced.or(unschedulable_reason.borrow_and_update().clone()),
     };
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
@@ -242,6 +244,7 @@ async fn run_session(
             () = any_changed(&mut volumes, &mut unschedulable_reason, &mut conflicts) => {
                 let volumes = volumes.borrow_and_update().clone();
                 let unschedulable_reason = unschedulable_reason.borrow_and_update().clone();
+                let unschedulable_reason = announcement.borrow().clone().or(unschedulable_reason);
                 let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
                 let warnings = Some(warnings.borrow().clone());
                 let warnings = warnings.filter(|warnings| *warnings != Default::default());
@@ -250,6 +253,7 @@ async fn run_session(
             }
             // The next iteration sends the inventory.
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
+            Ok(()) = announcement.changed() => conflicts.mark_changed(),
             report = images.next() => {
                 outbound.send(wrap(agent_message::Message::Images(report))).await?;
             }

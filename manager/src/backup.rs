@@ -5,14 +5,13 @@ use prost::Message as _;
 use sha2::{Digest, Sha256};
 use shoal_core::store::Store;
 use shoal_proto::v1::StoreSnapshot;
+use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 
+/// Start of the first line, which ends with the protocol version of the writer.
 const MAGIC: &[u8] = b"SHOAL-BACKUP-";
-/// Format version, which follows [`MAGIC`] on the first line. Increment it when the store's
-/// encoding changes.
-const VERSION: u32 = 4;
 const PLAINTEXT: u8 = 0;
 const SEALED: u8 = 1;
 const DIGEST_LEN: usize = 32;
@@ -25,12 +24,18 @@ pub enum BackupError {
     /// The file is not a backup.
     #[error("not a cluster backup: the file does not start with SHOAL-BACKUP")]
     Format,
-    /// The backup has a different format version.
+    /// The backup has a newer format.
     #[error(
-        "the backup was written by another version of Shoal (format {0}, expected {VERSION}); \
-         restore it with the version that wrote it"
+        "the backup was written by a newer version of Shoal (format {0}, and this version reads \
+         up to {PROTOCOL_VERSION}); restore it with the newer version"
     )]
-    Version(u32),
+    Newer(u32),
+    /// The backup has a format that is no longer supported.
+    #[error(
+        "the backup is too old (format {0}, and this version needs at least \
+         {OLDEST_DATA_VERSION}); restore it with the version that wrote it"
+    )]
+    TooOld(u32),
     /// The file is truncated or modified.
     #[error("the backup is damaged: its checksum does not match")]
     Damaged,
@@ -49,7 +54,8 @@ pub enum BackupError {
 }
 
 /// Serializes the store as a backup file.
-pub(crate) fn encode(store: &Store) -> Vec<u8> {
+#[must_use]
+pub fn encode(store: &Store) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
     let key = store.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state));
     let (kind, body) = match key {
@@ -57,7 +63,7 @@ pub(crate) fn encode(store: &Store) -> Vec<u8> {
         Some(key) => (SEALED, key.cipher().seal(AAD, &plain)),
     };
     let mut file = MAGIC.to_vec();
-    file.extend(format!("{VERSION}\n").bytes());
+    file.extend(format!("{PROTOCOL_VERSION}\n").bytes());
     file.push(kind);
     file.extend(Sha256::digest(&body));
     file.extend(body);
@@ -92,8 +98,11 @@ fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
     let mut lines = rest.splitn(2, |byte| *byte == b'\n');
     let version = lines.next().and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
     let (version, rest) = version.zip(lines.next()).ok_or(BackupError::Damaged)?;
-    if version != VERSION {
-        return Err(BackupError::Version(version));
+    if version > PROTOCOL_VERSION {
+        return Err(BackupError::Newer(version));
+    }
+    if version < OLDEST_DATA_VERSION {
+        return Err(BackupError::TooOld(version));
     }
     let (&kind, rest) = rest.split_first().ok_or(BackupError::Damaged)?;
     let (digest, body) = rest.split_at_checked(DIGEST_LEN).ok_or(BackupError::Damaged)?;
@@ -158,9 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn older_backup_is_rejected_with_its_version() {
-        let mut file = encode(&store(None));
-        file[MAGIC.len()] = b'1';
-        assert_eq!(Backup::open(&file, None).err(), Some(BackupError::Version(1)));
+    fn unsupported_versions_are_rejected() {
+        let error = |file: &str| Backup::open(file.as_bytes(), None).err();
+        assert_eq!(error("SHOAL-BACKUP-1\n"), Some(BackupError::TooOld(1)));
+        assert_eq!(error("SHOAL-BACKUP-999\n"), Some(BackupError::Newer(999)));
     }
 }

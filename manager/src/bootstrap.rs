@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store};
-use shoal_proto::NodeId;
 use shoal_proto::v1::{ClusterState, NodeRole, NodeSpec, NodeState, NodeStatus};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
 use crate::raft::{ProposeError, Raft};
@@ -54,6 +54,7 @@ impl Bootstrap {
                 worker_secret: secret(context.bits()),
                 manager_secret: secret(context.bits()),
                 root: Some(ca.root().clone()),
+                protocol: PROTOCOL_VERSION,
                 ..ClusterState::default()
             };
             changes.create(context, Cluster { meta: Meta::default(), state });

@@ -122,7 +122,8 @@ impl Dispatcher {
         loop {
             check.tick().await;
             let store = self.shared.raft.store();
-            let timeout = Settings::from_store(&store).node_down_after;
+            let settings = Settings::from_store(&store);
+            let timeout = |id| node::heartbeat_timeout(&store, &settings, id);
             let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
             self.liveness().track(ready.map(|node| node.id), self.now());
             let can_commit = self.shared.raft.is_responsive();
@@ -166,10 +167,10 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let first =
             first.map_err(|_| Status::deadline_exceeded("a session must begin with Hello"))?;
         let first = first.transpose()?.and_then(|message| message.message);
-        let Some(agent_message::Message::Hello(hello)) = first else {
+        let Some(agent_message::Message::Hello(mut hello)) = first else {
             return Err(Status::invalid_argument("a session must begin with Hello"));
         };
-        check_protocol(hello.protocol)?;
+        hello.description.get_or_insert_default().protocol = hello.protocol;
         if !self.shared.raft.is_leader() {
             return self.redirect_to_leader();
         }
@@ -179,6 +180,10 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let store = self.shared.raft.store();
         if store.cluster().is_none() {
             return Err(Status::unavailable("the cluster is being set up"));
+        }
+        // Check before the session counts as a heartbeat.
+        if let Some(node) = store.node(identity.node) {
+            check_protocol(&store, hello.protocol, node.effective_role())?;
         }
         let cost = hello_cost(&hello, &store, identity.node);
         drop(store);

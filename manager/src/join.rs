@@ -10,6 +10,7 @@ use shoal_core::node::{
 };
 use shoal_core::settings::Settings;
 use shoal_core::store::{Node, Store};
+use shoal_proto::NodeId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::node_ca_server;
@@ -17,7 +18,6 @@ use shoal_proto::v1::{
     Author, ClusterState, GetRootRequest, GetRootResponse, IssueCertificateRequest,
     IssueCertificateResponse, NodeRole, NodeSpec,
 };
-use shoal_proto::{NodeId, PROTOCOL_VERSION};
 use shoal_rpc::auth::calling_node;
 use shoal_rpc::identity::NodeIdentity;
 use tonic::metadata::MetadataValue;
@@ -124,6 +124,7 @@ impl NodeCa {
         let store = linearizable_read::barrier(&self.raft).await?;
         transaction::commit(&self.raft, store, |store, context, changes| {
             let role = role_in(store)?;
+            check_protocol(store, request.protocol, role)?;
             let id = NodeId::from_random(context.bits());
             let name = unique_name(store, name, id)?;
             status_validation::check_name("the address", address)
@@ -139,7 +140,8 @@ impl NodeCa {
                     Some(raft_id(context.bits()))
                 }
             };
-            let node = joined(id, spec, number, address);
+            let mut node = joined(id, spec, number, address);
+            node.description.protocol = request.protocol;
             changes.create(context, node.clone());
             Ok(node)
         })
@@ -235,15 +237,10 @@ fn check_clock(request: &IssueCertificateRequest) -> Result<(), Status> {
     )))
 }
 
-/// Checks the agent's protocol version. Different releases interoperate if it matches.
-pub(crate) fn check_protocol(theirs: u32) -> Result<(), Status> {
-    if theirs == PROTOCOL_VERSION {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(format!(
-        "this agent uses node protocol version {theirs}, but the manager uses version \
-         {PROTOCOL_VERSION}; install the same version of Shoal on both"
-    )))
+/// Checks that an agent with the given protocol version may have `role`.
+pub(crate) fn check_protocol(store: &Store, protocol: u32, role: NodeRole) -> Result<(), Status> {
+    shoal_core::upgrade::check_node(store, protocol, role)
+        .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 #[tonic::async_trait]
@@ -271,7 +268,6 @@ impl node_ca_server::NodeCa for NodeCa {
         let caller = self.caller(calling_node(&request), address, renews).await?;
         let forwarded = request.metadata().contains_key(FORWARDED_KEY);
         let request = request.into_inner();
-        check_protocol(request.protocol)?;
         check_clock(&request)?;
         let (node, store) = match caller {
             Some(caller) => {

@@ -1,11 +1,12 @@
-//! Leader task that reconciles Raft membership with the nodes' desired roles.
+//! Leader task that reconciles Raft membership with the nodes' desired roles, and the cluster's
+//! protocol version with its members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_core::node;
 use shoal_core::raft_membership::{self, Group, Step};
 use shoal_core::store::Object;
+use shoal_core::{node, upgrade};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::raft::{MemberChange, ProposeError, Raft};
@@ -44,7 +45,7 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
     let has_missing = desired.iter().any(|id| !members.voters.contains(id));
     let leaving = members.voters.iter().chain(&members.learners).any(|id| !desired.contains(id));
     let all = members.voters.union(&members.learners).copied().collect();
-    if finish_demotions(raft, &all).await? {
+    if record_members(raft, &all).await? {
         return Ok(Duration::ZERO);
     }
     if !has_missing && !leaving {
@@ -78,10 +79,12 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
     }
 }
 
-/// Completes the demotion of nodes that have left the Raft group. Returns whether there were any.
-async fn finish_demotions(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
+/// Completes the demotion of nodes that have left the Raft group, and activates the features that
+/// all members support. Returns whether anything changed.
+async fn record_members(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
     let change = transaction::commit(raft, raft.store(), |store, context, changes| {
         node::finish_demotions(store, members, context, changes);
+        upgrade::activate(store, context, changes);
         Ok(!changes.is_empty())
     });
     match change.await {

@@ -192,6 +192,9 @@ pub enum RaftError {
         /// Description of the problem.
         what: String,
     },
+    /// The log or a snapshot comes from a cluster with a newer protocol version.
+    #[error(transparent)]
+    Newer(shoal_core::store::ConvertError),
     /// An error from the Raft library.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),

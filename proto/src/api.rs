@@ -10,4 +10,5 @@ pub mod json;
 pub(crate) mod redacted_debug;
 pub(crate) mod task_state;
 pub mod time;
+pub mod unknown_fields;
 mod volume_operation;

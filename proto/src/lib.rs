@@ -5,6 +5,7 @@
 
 pub mod api;
 pub mod net;
+mod protocol;
 pub mod spec;
 pub mod text;
 pub mod units;
@@ -18,10 +19,6 @@ pub mod v1 {
 /// The encoded file descriptors, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin");
 
-/// Version of the node-to-node protocol. Incremented for every change that is incompatible with
-/// older agents and managers.
-pub const PROTOCOL_VERSION: u32 = 4;
-
 /// Maximum size of response headers that clients accept, in bytes. gRPC sends errors in headers,
 /// and up to 100 diagnostics can exceed the usual 16 KiB limit.
 pub const MAX_HEADER_BYTES: u32 = 1 << 20;
@@ -32,4 +29,5 @@ pub use api::id::{
     ServiceId, StackId, TaskId, TokenId, VolumeId,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
+pub use protocol::{Feature, OLDEST_DATA_VERSION, PROTOCOL_VERSION, stable_hash};
 pub use units::bytesize::ByteSize;

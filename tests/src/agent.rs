@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -221,6 +220,11 @@ impl Agent {
         self.environment = variables.iter().map(owned).collect();
     }
 
+    /// Sets the binary for the next start.
+    pub fn set_program(&mut self, program: PathBuf) {
+        self.program = program;
+    }
+
     /// Simulates an upgrade: the next start runs a copy of the binary with a new modification time.
     pub fn upgrade(&mut self) {
         let next = self.dir().join("agent");
@@ -424,9 +428,8 @@ impl Agent {
     /// directory (`Config::instance`), so it is unique to this agent.
     #[must_use]
     pub fn cgroups(&self) -> Vec<PathBuf> {
-        let mut hasher = DefaultHasher::new();
-        self.dir().join("data").hash(&mut hasher);
-        let name = format!("shoal-{}", &format!("{:016x}", hasher.finish())[..6]);
+        let hash = shoal_proto::stable_hash(self.dir().join("data").to_str().unwrap());
+        let name = format!("shoal-{}", &format!("{hash:016x}")[..6]);
         let top = PathBuf::from("/sys/fs/cgroup");
         let hierarchies = fs::read_dir(&top).into_iter().flatten().flatten();
         let roots = hierarchies.map(|entry| entry.path()).chain([top]);
@@ -475,6 +478,10 @@ impl Drop for Agent {
             for service in self.ctl(&["--stale", "service", "ls", "-q"]).stdout.lines() {
                 let _ = self.ctl(&["service", "rm", "--detach", service]);
             }
+        }
+        // SIGINT skips the restart announcement, but an agent that is still starting may ignore it.
+        if let Some(process) = &self.process {
+            let _ = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
         }
         self.kill("-TERM");
         self.kill_containers();

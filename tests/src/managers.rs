@@ -123,7 +123,10 @@ impl TestCluster {
             .map(|node| {
                 let name = node["spec"]["name"].as_str().unwrap_or_default().to_owned();
                 let listed = ListedNode {
-                    state: text(&node["status"]["state"]),
+                    state: match text(&node["status"]["unschedulableReason"]["condition"]) {
+                        condition if condition == "RESTARTING" => condition,
+                        _ => text(&node["status"]["state"]),
+                    },
                     manager: text(&node["manager"]),
                 };
                 (name, listed)

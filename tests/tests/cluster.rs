@@ -65,29 +65,6 @@ fn lost_node_tasks_are_rescheduled_and_stale_ones_stopped() {
 }
 
 #[test]
-fn agent_rejects_older_data_and_leaves_it_untouched() {
-    let _permit = serial_guard();
-    if skip() {
-        return;
-    }
-    let agent = Agent::prepare();
-    let data = agent.dir().join("data");
-    std::fs::create_dir_all(&data).unwrap();
-    let files = [("format", "5\n"), ("state", "old")];
-    for (name, content) in files {
-        std::fs::write(data.join(name), content).unwrap();
-    }
-    let output = agent.command().stderr(std::process::Stdio::piped()).output().unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && stderr.contains("format 5"), "{stderr}");
-    for (name, content) in files {
-        assert_eq!(std::fs::read_to_string(data.join(name)).unwrap(), content);
-    }
-    let entries = std::fs::read_dir(&data).unwrap().flatten();
-    assert_eq!(entries.filter(|entry| entry.file_name() != "agent.lock").count(), files.len());
-}
-
-#[test]
 fn node_with_full_disk_is_reported_and_unschedulable() {
     let _permit = serial_guard();
     if skip() {
@@ -279,7 +256,7 @@ fn rejected_join_reports_reason() {
             .contains("cannot connect; check that this is a manager's")
     );
     // A removed node cannot reconnect.
-    cluster.workers[0].kill("-TERM");
+    cluster.workers[0].kill("-INT");
     until_state(&cluster, "the worker is down", "w1", "DOWN");
     cluster.managers[0].must(&["node", "rm", "w1"]);
     cluster.workers[0].restart_worker();

@@ -100,6 +100,7 @@ impl UserApi {
     ) -> Result<Response<Body>, Status> {
         let user = principal.user().cloned();
         let user = user.ok_or_else(|| Status::unauthenticated("the caller is not a user"))?;
+        let request = shoal_rpc::newer_client::check(request).await?;
         let gate = match self.role.running() {
             Some(manager) => manager.gate.clone(),
             // Local admins and viewers have permissions that do not depend on the cluster state.

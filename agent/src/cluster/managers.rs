@@ -2,9 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use shoal_proto::v1::NodeMembership;
+use shoal_proto::Feature;
+use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
+
+/// How long a stopping agent waits for the managers to commit its announcement. Covers an election.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Manager addresses and this node's last reported membership. Clones share state.
 #[derive(Clone)]
@@ -16,6 +21,7 @@ struct Shared {
     addresses: Mutex<Addresses>,
     membership: watch::Sender<Option<NodeMembership>>,
     removed: AtomicBool,
+    announcement: watch::Sender<Option<UnschedulableReason>>,
     /// This node's advertised address.
     advertise: watch::Receiver<String>,
 }
@@ -43,8 +49,10 @@ impl Managers {
     /// Creates an empty list for the node with the advertised address `advertise`.
     pub(crate) fn new(advertise: watch::Receiver<String>) -> Self {
         let (addresses, membership) = (Mutex::default(), watch::channel(None).0);
-        let removed = AtomicBool::new(false);
-        Self { shared: Arc::new(Shared { addresses, membership, removed, advertise }) }
+        let (removed, announcement) = (AtomicBool::new(false), watch::Sender::default());
+        Self {
+            shared: Arc::new(Shared { addresses, membership, removed, announcement, advertise }),
+        }
     }
 
     /// Returns this node's advertised address.
@@ -95,6 +103,34 @@ impl Managers {
     /// Subscribes to this node's membership as reported by the managers.
     pub(crate) fn membership(&self) -> watch::Receiver<Option<NodeMembership>> {
         self.shared.membership.subscribe()
+    }
+
+    /// Subscribes to the restart announcement, which the session reports instead of any other
+    /// condition.
+    pub(crate) fn announcement(&self) -> watch::Receiver<Option<UnschedulableReason>> {
+        self.shared.announcement.subscribe()
+    }
+
+    /// Tells the managers that the agent stops while its containers keep running, and waits briefly
+    /// for their confirmation.
+    pub(crate) async fn announce_restart(&self) {
+        let mut membership = self.membership();
+        let is_useful = membership.borrow().as_ref().is_some_and(|known| {
+            // No other node could mark the only manager down.
+            let is_only_manager = known.role() == NodeRole::Manager && known.manager_ids.len() == 1;
+            Feature::RestartAnnouncements.is_in(known.cluster_protocol) && !is_only_manager
+        });
+        if !is_useful || self.is_removed() {
+            return;
+        }
+        let reason = NodeCondition::Restarting
+            .with_message("the agent stopped cleanly, and its containers keep running");
+        self.shared.announcement.send_replace(Some(reason));
+        let confirmed =
+            membership.wait_for(|known| known.as_ref().is_some_and(|known| known.restarting));
+        if tokio::time::timeout(ANNOUNCE_TIMEOUT, confirmed).await.is_err() {
+            tracing::warn!("no manager confirmed the restart; this node may be marked down");
+        }
     }
 
     /// Records a membership update. Returns whether the manager addresses changed.

@@ -1,5 +1,5 @@
-//! Versioning of the data directory. An agent refuses to use a directory with another format
-//! version, which it would misinterpret.
+//! Versioning of the data directory. Its `format` file holds the protocol version of the newest
+//! agent that has used it. Older data is migrated at startup, and newer data is refused.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -7,47 +7,83 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
-/// Current format version. Increment on every change to the on-disk or Raft log format.
-const FORMAT: &str = "8";
 const FILE: &str = "format";
 /// Entries that may exist in an otherwise unused data directory.
 const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];
 
-/// Checks that the data directory is unused or has the current format.
+/// Converts a data directory to the next version. It must sync what it writes, and it runs again
+/// after a crash. Containers may be running.
+type Migration = fn(&Path) -> anyhow::Result<()>;
+
+/// One migration for each version after [`OLDEST_DATA_VERSION`], in order.
+const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize] = [];
+
+/// Returns the version of the data directory, or `None` if it is unused. Writes nothing.
 ///
 /// # Errors
 ///
-/// Returns an error if it has another format or cannot be read.
-pub(crate) fn check(data_dir: &Path) -> anyhow::Result<()> {
+/// Returns an error if this build cannot use the directory.
+pub(crate) fn check(data_dir: &Path) -> anyhow::Result<Option<u32>> {
+    let (dir, path) = (data_dir.display(), data_dir.join(FILE));
     let entries = match fs::read_dir(data_dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("cannot read {}", data_dir.display()))?,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        entries => entries.with_context(|| format!("cannot read {dir}"))?,
     };
     let is_ours = |name: &OsStr| IGNORED_ENTRIES.iter().all(|other| name != *other);
-    let is_used = entries.flatten().any(|entry| is_ours(&entry.file_name()));
-    let found = match fs::read_to_string(data_dir.join(FILE)) {
-        Ok(text) => text.trim().to_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => "1".to_owned(),
-        Err(error) => return Err(error).context("cannot read the data format version"),
+    if !entries.flatten().any(|entry| is_ours(&entry.file_name())) {
+        return Ok(None);
+    }
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => bail!(
+            "{dir} is neither empty nor a Shoal data directory (it has no {FILE:?} file); choose \
+             another --data-dir"
+        ),
+        text => text.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    if is_used && found != FORMAT {
+    let found: u32 =
+        text.trim().parse().with_context(|| format!("invalid version in {}", path.display()))?;
+    if found > PROTOCOL_VERSION {
         bail!(
-            "{} holds data from another version of Shoal (format {found}, expected {FORMAT}); \
-             run the version that wrote it, or move the directory away to start from scratch",
-            data_dir.display()
+            "{dir} holds data from a newer version of Shoal (format {found}, and this version \
+             reads up to {PROTOCOL_VERSION}); nothing was changed; install the newer version again"
         );
+    }
+    if found < OLDEST_DATA_VERSION {
+        bail!(
+            "{dir} holds data that is too old to migrate (format {found}, and this version needs \
+             at least {OLDEST_DATA_VERSION}); run the version that wrote it, or move the directory \
+             away to start from scratch"
+        );
+    }
+    Ok(Some(found))
+}
+
+/// Brings the data directory to the current version. The caller must hold its lock.
+pub(crate) fn migrate(data_dir: &Path) -> anyhow::Result<()> {
+    match check(data_dir)? {
+        None => write_version(data_dir, PROTOCOL_VERSION),
+        Some(found) => {
+            apply(data_dir, found, &MIGRATIONS[(found - OLDEST_DATA_VERSION) as usize..])
+        }
+    }
+}
+
+fn apply(data_dir: &Path, from: u32, migrations: &[Migration]) -> anyhow::Result<()> {
+    for (version, migration) in (from + 1..).zip(migrations) {
+        tracing::info!(version, "migrating the data directory");
+        migration(data_dir).with_context(|| {
+            format!("cannot migrate {} to format {version}", data_dir.display())
+        })?;
+        write_version(data_dir, version)?;
     }
     Ok(())
 }
 
-/// Writes the format version file if it is missing.
-pub(crate) fn write_version(data_dir: &Path) -> anyhow::Result<()> {
+fn write_version(data_dir: &Path, version: u32) -> anyhow::Result<()> {
     let path = data_dir.join(FILE);
-    if path.exists() {
-        return Ok(());
-    }
-    shoal_files::atomic::write(&path, format!("{FORMAT}\n"))
+    shoal_files::atomic::write(&path, format!("{version}\n"))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -56,26 +92,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejects_other_format_version() {
+    fn only_an_unused_directory_gets_a_version() {
         let dir = tempfile::tempdir().unwrap();
-        let data = dir.path().join("data");
-        check(&data).unwrap();
-        fs::create_dir(&data).unwrap();
+        let data = dir.path();
         fs::write(data.join("agent.lock"), "7\n").unwrap();
-        check(&data).unwrap();
-        write_version(&data).unwrap();
-        fs::create_dir(data.join("raft")).unwrap();
-        check(&data).unwrap();
-        fs::write(data.join(FILE), "99\n").unwrap();
-        let error = check(&data).unwrap_err().to_string();
-        assert!(
-            error.contains("format 99") && error.contains("move the directory away"),
-            "{error}"
-        );
-        fs::remove_file(data.join(FILE)).unwrap();
-        assert!(
-            check(&data).unwrap_err().to_string().contains("format 1"),
-            "a missing version file means format 1"
-        );
+        migrate(data).unwrap();
+        assert_eq!(check(data).unwrap(), Some(PROTOCOL_VERSION));
+        fs::rename(data.join(FILE), data.join("other")).unwrap();
+        assert!(migrate(data).is_err());
+    }
+
+    #[test]
+    fn failed_migration_keeps_the_last_completed_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let migrations: [Migration; 3] = [|_| Ok(()), |_| bail!("disk full"), |_| Ok(())];
+        let error = apply(dir.path(), 20, &migrations).unwrap_err().to_string();
+        assert!(error.contains("to format 22"), "{error}");
+        assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), "21\n");
     }
 }

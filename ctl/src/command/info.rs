@@ -140,6 +140,7 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
         (" Cgroup Driver", of("CgroupDriver")),
         (" Cgroup Version", of("CgroupVersion")),
         (" Cgroups", info.cgroups.clone()),
+        (" Protocol Version", host.protocol.to_string()),
         (" Firewall", info.firewall.clone()),
         (" Swarm", "active".to_owned()),
         ("  NodeID", info.node_id.clone()),

@@ -4,7 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use shoal_proto::v1::alerts_client::AlertsClient;
-use shoal_proto::v1::{GetClusterStatusRequest, GetClusterStatusResponse, HealthCount};
+use shoal_proto::v1::{
+    ClusterVersions, GetClusterStatusRequest, GetClusterStatusResponse, HealthCount,
+};
 
 use crate::client::Client;
 use crate::ui::{output, time};
@@ -26,6 +28,20 @@ pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCo
     Ok(if status.alerts.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+fn describe_versions(versions: &ClusterVersions) -> String {
+    let agents = versions.agents.iter().map(|(version, nodes)| match nodes {
+        _ if versions.agents.len() == 1 => version.clone(),
+        1 => format!("{version} on 1 node"),
+        _ => format!("{version} on {nodes} nodes"),
+    });
+    let text =
+        format!("{} (protocol {})", agents.collect::<Vec<_>>().join(", "), versions.protocol);
+    match versions.outdated_managers.as_slice() {
+        [] => text,
+        names => format!("{text}; upgrade {} to activate new features", names.join(", ")),
+    }
+}
+
 fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     let ratio = |count: Option<HealthCount>| {
         let count = count.unwrap_or_default();
@@ -45,6 +61,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
     output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
     output::line(format!("Services:  {} healthy{outdated}", ratio(status.services)))?;
+    if let Some(versions) = &status.versions {
+        output::line(format!("Version:   {}", describe_versions(versions)))?;
+    }
     output::line(format!("Notifiers: {notifiers}"))?;
     match status.alerts.len() {
         0 => output::line("Alerts:    none")?,

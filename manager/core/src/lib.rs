@@ -29,6 +29,7 @@ pub mod settings;
 pub mod stack_history;
 pub mod standalone_container;
 pub mod store;
+pub mod upgrade;
 pub mod view;
 pub mod volume;
 pub mod volume_operation;

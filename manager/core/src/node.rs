@@ -13,11 +13,12 @@ use crate::clock_random::Context;
 use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};
+use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
 pub use status::{
-    Registration, flapping_until, marked_down, marked_ready, record_changes, registered,
-    with_inventory,
+    Registration, flapping_until, heartbeat_timeout, marked_down, marked_ready, record_changes,
+    registered, with_inventory,
 };
 
 /// Tells an operator how to discard a node's cluster membership without losing its volumes.
@@ -87,6 +88,9 @@ pub enum NodeError {
         /// The node.
         name: String,
     },
+    /// The node's version does not allow the role.
+    #[error(transparent)]
+    Version(#[from] VersionError),
     /// A label is malformed.
     #[error("invalid label {label:?}: expected name=value with a non-empty name")]
     Label {
@@ -125,10 +129,11 @@ pub fn update(
     match update.role.filter(|role| *role != node.spec.role()) {
         None => {}
         Some(NodeRole::Manager) => {
-            if node.status.state() != NodeState::Ready {
+            if !node.is_connected() {
                 return Err(NodeError::Down { name: node.spec.name.clone() });
             }
             check_manager_limit(store)?;
+            upgrade::check_node(store, node.description.protocol, NodeRole::Manager)?;
             serialize_role_change(store, context, changes);
             new.spec.set_role(NodeRole::Manager);
             // A node whose demotion has not completed keeps its Raft ID.
@@ -164,7 +169,7 @@ pub fn update(
 /// # Errors
 ///
 /// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
-/// fails if it is a manager or is not down.
+/// fails if it is a manager or its agent is running.
 pub fn remove(
     store: &Store,
     node: &Node,
@@ -193,10 +198,10 @@ pub(crate) fn remove_entry(
         }
     }
     // The other managers may need its vote to commit its removal.
-    if node.raft_id.is_some() && node.status.state() == NodeState::Ready {
+    if node.raft_id.is_some() && node.is_connected() {
         return Err(NodeError::LiveManager { name });
     }
-    if !force && node.status.state() != NodeState::Down {
+    if !force && node.status.state() != NodeState::Down && !node.is_restarting() {
         return Err(NodeError::InUse { name });
     }
     for task in store.node_tasks(node.id) {
@@ -295,7 +300,7 @@ fn check_quorum_without(store: &Store, node: &Node) -> Result<(), NodeError> {
     let (mut left, mut reachable) = (0, 0);
     for other in others {
         left += 1;
-        reachable += usize::from(other.status.state() == NodeState::Ready);
+        reachable += usize::from(other.is_connected());
     }
     let needed = left / 2 + 1;
     match (left, reachable) {

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::v1::{
-    self, ManagerState, NodeRole, NodeState, PayloadKind, PayloadSummary, ServiceCounts,
-    ServiceSummary, StackSummary,
+    self, ManagerState, NodeRole, PayloadKind, PayloadSummary, ServiceCounts, ServiceSummary,
+    StackSummary,
 };
 use shoal_proto::{NodeId, ServiceId, StackId};
 
@@ -34,7 +34,7 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
         NodeRole::Worker => ManagerState::None,
         NodeRole::Manager if view.leader => ManagerState::Leader,
         NodeRole::Manager if !is_voter => ManagerState::Joining,
-        NodeRole::Manager if node.status.state() == NodeState::Ready => ManagerState::Reachable,
+        NodeRole::Manager if node.is_connected() => ManagerState::Reachable,
         NodeRole::Manager => ManagerState::Unreachable,
     };
     view.set_manager(state);

@@ -15,7 +15,7 @@ use shoal_proto::v1::alerts_server::Alerts;
 use shoal_proto::v1::{
     self, AlertCondition, CreateNotifierRequest, CreateNotifierResponse, ErrorReason,
     GetClusterStatusRequest, GetClusterStatusResponse, HealthCount, ListNotifiersRequest,
-    ListNotifiersResponse, NodeState, NotifierKind, RemoveNotifierRequest, RemoveNotifierResponse,
+    ListNotifiersResponse, NotifierKind, RemoveNotifierRequest, RemoveNotifierResponse,
     TestNotifierRequest, TestNotifierResponse,
 };
 use tonic::{Request, Response, Status};
@@ -114,7 +114,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let mut alerts: Vec<&Alert> = store.alerts().map(Arc::as_ref).collect();
     alerts.sort_by_key(|alert| (Reverse(alert.severity), alert.meta.created_version));
     let affected: BTreeSet<&str> = alerts.iter().map(|alert| alert.subject.id.as_str()).collect();
-    let is_ready = |node: &Arc<Node>| node.status.state() == NodeState::Ready;
+    let is_ready = |node: &Arc<Node>| node.is_connected();
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
     let is_healthy = |service: &Arc<Service>| {
@@ -124,6 +124,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     };
     GetClusterStatusResponse {
         leader: String::new(),
+        versions: Some(shoal_core::upgrade::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
         services: Some(count(store.services().map(is_healthy))),

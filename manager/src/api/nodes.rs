@@ -40,6 +40,7 @@ fn to_status(error: NodeError) -> Status {
         | NodeError::LastManager { .. }
         | NodeError::Quorum { .. }
         | NodeError::TooMany
+        | NodeError::Version(_)
         | NodeError::Down { .. } => Status::failed_precondition(message),
     }
 }

@@ -31,6 +31,8 @@ pub(super) fn for_node(store: &Store, node: NodeId) -> Option<NodeMembership> {
         trusted_roots: ca.map(|ca| ca_digests(ca.roots_pem())).unwrap_or_default(),
         lease: Some(proto_duration(Settings::from_store(store).fencing_lease)),
         manager_ids: manager_ids.map(|node| node.id.to_string()).collect(),
+        cluster_protocol: shoal_core::upgrade::cluster_protocol(store),
+        restarting: node.is_restarting(),
         removed_ids: removed.map(|node| node.id.clone()).collect(),
     })
 }
@@ -48,6 +50,9 @@ pub(super) fn touched_by(events: &[Event]) -> AffectedNodes {
             Some(Object::Node(node)) => Some(node),
             _ => None,
         });
+        let was_restarting = old.is_some_and(|node| node.is_restarting());
+        let announced = new.filter(|node| node.is_restarting() != was_restarting);
+        touched.nodes.extend(announced.map(|node| node.id));
         if old.map(membership_fields) != new.map(membership_fields) {
             let nodes = || old.into_iter().chain(new);
             // Every node receives the manager addresses.

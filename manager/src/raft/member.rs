@@ -12,14 +12,14 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use raft::prelude::{Config, RawNode};
 use raft::{CAMPAIGN_TRANSFER, Ready, SnapshotStatus, StateRole, Storage as _};
-use shoal_core::store::{Change, Conflict, Event, Origin, Store};
+use shoal_core::store::{Change, Conflict, ConvertError, Event, Origin, Store};
 use shoal_proto::v1::ChangeSet;
 
 use super::bootstrap::{force_new_cluster, restore};
 use super::compaction::{Finished, Snapshots};
 use super::pending_requests::{PendingRequests, Reply, respond};
 use super::shared_state::{self, PublishedState, Publisher};
-use super::snapshot::SnapshotFiles;
+use super::snapshot::{DecodeError, SnapshotFiles};
 use super::storage::{LogPosition, LogStorage};
 use super::{
     BootstrapMode, Commit, Leadership, MemberChange, Members, Outbox, Outgoing, ProposeError,
@@ -205,6 +205,9 @@ impl Member {
             };
             if let Err(error) = self.persist(&ready) {
                 self.pending.fail_all(&self.storage_error(&error));
+                if matches!(error, RaftError::Newer(_)) {
+                    return Err(error.into());
+                }
                 self.unpersisted = Some(ready);
                 self.publish_stuck();
                 return Err(MemberError::Disk(error));
@@ -471,11 +474,13 @@ impl Member {
     fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), RaftError> {
         let metadata = snapshot.get_metadata();
         let mark = LogPosition { index: metadata.index, term: metadata.term };
-        let (store, members) =
-            snapshot::decode(&snapshot.data).map_err(|what| RaftError::Corrupt {
+        let (store, members) = snapshot::decode(&snapshot.data).map_err(|error| match error {
+            DecodeError::Object(error @ ConvertError::NewerProtocol(_)) => RaftError::Newer(error),
+            what => RaftError::Corrupt {
                 path: self.config.dir.clone(),
                 what: format!("invalid snapshot: {what}"),
-            })?;
+            },
+        })?;
         self.node.mut_store().begin_snapshot_install(mark)?;
         self.snapshots.install(mark, &snapshot.data)?;
         self.node.mut_store().reset_to_snapshot(mark, &members)?;
@@ -601,8 +606,9 @@ pub(super) fn decode_changes(
     };
     let mut set = ChangeSet::decode(&*entry.data).map_err(|error| corrupt(error.to_string()))?;
     let changes = std::mem::take(&mut set.changes).into_iter().map(TryInto::try_into);
-    let changes = changes
-        .collect::<Result<_, _>>()
-        .map_err(|error: shoal_core::store::ConvertError| corrupt(error.to_string()))?;
+    let changes = changes.collect::<Result<_, ConvertError>>().map_err(|error| match error {
+        ConvertError::NewerProtocol(_) => RaftError::Newer(error),
+        _ => corrupt(error.to_string()),
+    })?;
     Ok((set, changes))
 }

@@ -10,6 +10,7 @@ mod ssh;
 mod tls;
 mod transport;
 
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::builds_client::BuildsClient;
 use shoal_proto::v1::configs_client::ConfigsClient;
 use shoal_proto::v1::containers_client::ContainersClient;
@@ -32,6 +33,7 @@ pub use self::paging::PagedRequest;
 pub use self::ssh::{InvalidSshUrl, SshTarget};
 pub use self::tls::{API_SERVER_NAME, pin_protocol};
 pub use self::transport::Transport;
+use crate::newer_client::PROTOCOL_KEY;
 
 /// Metadata key that selects, by name or ID, the node that serves a per-node call.
 pub const TARGET_NODE_KEY: &str = "shoal-target-node";
@@ -77,6 +79,7 @@ impl Client {
     /// Creates clients that send their calls through `transport`.
     #[must_use]
     pub fn new(transport: Transport) -> Self {
+        let transport = transport.with_metadata(PROTOCOL_KEY, &PROTOCOL_VERSION.to_string());
         macro_rules! client {
             ($service:ident) => {
                 $service::new(transport.clone()).max_decoding_message_size(MAX_MESSAGE)

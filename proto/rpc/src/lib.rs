@@ -13,4 +13,5 @@ pub mod framing;
 pub mod identity;
 pub mod limit;
 pub mod method;
+pub mod newer_client;
 pub mod password;

@@ -48,6 +48,7 @@ impl fmt::Display for NodeCondition {
             Self::Unspecified => "unschedulable",
             Self::DiskFull => "disk full",
             Self::RaftLogUnwritable => "Raft log unwritable",
+            Self::Restarting => "restarting",
         })
     }
 }

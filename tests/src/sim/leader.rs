@@ -262,7 +262,8 @@ impl RunningManager {
                     proposals.push((Purpose::Reports, lead.reporting.clone()));
                 }
                 if lead.is_due && !lead.is_updating_nodes {
-                    let timeout = Settings::from_store(&store).node_down_after;
+                    let settings = Settings::from_store(&store);
+                    let timeout = |id| node::heartbeat_timeout(&store, &settings, id);
                     // Disk stalls are not simulated.
                     let timed_out = lead.liveness.take_timed_out(timeout, uptime, true);
                     let mut changes = Changes::default();

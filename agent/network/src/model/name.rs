@@ -1,8 +1,6 @@
 //! Names of the engine's interfaces and tables. They include the instance, so that agents on the
 //! same host do not collide.
 
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Interface and table names for one agent instance.
@@ -39,7 +37,7 @@ impl InstanceNames {
     /// Returns the name of the host end of a container's veth pair. Uses 14 of the 15 allowed
     /// characters.
     pub(crate) fn veth(&self, container: &str, network: &str) -> String {
-        format!("sh{}{}", self.tag, hex(&(container, network), 10))
+        format!("sh{}{}", self.tag, hex(&format!("{container}/{network}"), 10))
     }
 
     /// Returns a firewall wildcard that matches all of this instance's veth interfaces.
@@ -55,12 +53,9 @@ impl InstanceNames {
     }
 }
 
-/// Returns a hash of `value` as hex digits. The hash is stable only within one Rust version, so
-/// interface names are read back from the state directory.
-fn hex(value: &(impl Hash + ?Sized), digits: usize) -> String {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    format!("{:016x}", hasher.finish())[..digits].to_owned()
+/// Returns a hash of `value` as hex digits.
+fn hex(value: &str, digits: usize) -> String {
+    format!("{:016x}", shoal_proto::stable_hash(value))[..digits].to_owned()
 }
 
 /// Derives a locally administered MAC address from an IPv4 address, as Docker does.

@@ -1,6 +1,5 @@
 //! User namespace policy and ID allocation (docker run, "--userns"; dockerd, "--userns-remap").
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use shoal_proto::v1::ContainerSpec;
@@ -123,9 +122,8 @@ pub(crate) fn select_block(range: IdRange, container: &str, is_first: bool) -> I
     if others == 0 {
         return range;
     }
-    let mut hasher = DefaultHasher::new();
-    container.hash(&mut hasher);
-    let number = if is_first { 0 } else { 1 + (hasher.finish() % u64::from(others)) as u32 };
+    let hash = shoal_proto::stable_hash(container);
+    let number = if is_first { 0 } else { 1 + (hash % u64::from(others)) as u32 };
     let first = number * BLOCK_SIZE;
     IdRange { uid: range.uid + first, gid: range.gid + first, count: BLOCK_SIZE }
 }

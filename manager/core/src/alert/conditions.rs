@@ -116,7 +116,7 @@ impl Scan<'_> {
     fn node(&mut self, node: &Node, unreachable: &BTreeSet<u64>) {
         let subject = || subject("node", node.id, &node.spec.name);
         let status = &node.status;
-        if status.state() != NodeState::Ready {
+        if !node.is_connected() {
             // Draining a worker announces maintenance. A drained manager still has a vote.
             if node.spec.availability() == NodeAvailability::Drain && node.raft_id.is_none() {
                 return;

@@ -106,7 +106,7 @@ impl Liveness {
     /// times out, and all timeouts restart.
     pub fn take_timed_out(
         &mut self,
-        timeout: Duration,
+        timeout: impl Fn(NodeId) -> Duration,
         now: Instant,
         can_commit: bool,
     ) -> Vec<NodeId> {
@@ -118,7 +118,7 @@ impl Liveness {
             }
             return Vec::new();
         }
-        let timed_out = self.nodes.iter().filter(|(_, seen)| seen.at + timeout <= now);
+        let timed_out = self.nodes.iter().filter(|(node, seen)| seen.at + timeout(**node) <= now);
         let timed_out: Vec<NodeId> = timed_out.map(|(node, _)| *node).collect();
         for node in &timed_out {
             self.nodes.remove(node);
@@ -142,9 +142,9 @@ mod tests {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         let generation = liveness.begin(node, at(0));
         assert!(liveness.record_heartbeat(node, generation, at(2)));
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(4), true), []);
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(5), true), [node]);
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(6), true), []);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(4), true), []);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(5), true), [node]);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(6), true), []);
         assert!(
             !liveness.record_heartbeat(node, generation, at(9)),
             "the node must start a new session"
@@ -157,7 +157,7 @@ mod tests {
         let old = liveness.begin(node, at(0));
         let new = liveness.begin(node, at(2));
         assert!(!liveness.record_heartbeat(node, old, at(4)) && liveness.is_current(node, new));
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(5), true), [node]);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(5), true), [node]);
     }
 
     #[test]
@@ -169,8 +169,8 @@ mod tests {
             !liveness.record_heartbeat(node, before, at(101)),
             "the session is from an earlier term"
         );
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(102), true), []);
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(103), true), [node]);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(102), true), []);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(103), true), [node]);
     }
 
     #[test]
@@ -178,21 +178,21 @@ mod tests {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         liveness.begin(node, at(0));
         for second in 2..=20 {
-            assert_eq!(liveness.take_timed_out(TIMEOUT, at(second), false), []);
+            assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(second), false), []);
         }
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(21), true), []);
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(22), true), [], "the timeout restarts");
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(23), true), [node]);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(21), true), []);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(22), true), [], "the timeout restarts");
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(23), true), [node]);
     }
 
     #[test]
     fn leader_stall_restarts_timeouts() {
         let (mut liveness, node) = (Liveness::default(), NodeId::from_bits(1));
         liveness.begin(node, at(0));
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(1), true), []);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(1), true), []);
         for second in [9, 10, 11] {
-            assert_eq!(liveness.take_timed_out(TIMEOUT, at(second), true), []);
+            assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(second), true), []);
         }
-        assert_eq!(liveness.take_timed_out(TIMEOUT, at(12), true), [node]);
+        assert_eq!(liveness.take_timed_out(|_| TIMEOUT, at(12), true), [node]);
     }
 }

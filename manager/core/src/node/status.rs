@@ -3,18 +3,21 @@
 
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{
     Inventory, NodeDescription, NodeState, NodeWarnings, PortConflict, UnschedulableReason,
 };
+use shoal_proto::{NodeId, Timestamp};
 
 use crate::clock_random::Context;
 use crate::dispatch::status_validation::{
     MAX_NAME_LEN, MAX_TEXT_LEN, ObservedError, check_description, truncate,
 };
+use crate::settings::Settings;
 use crate::store::{Changes, Node, Observation, Store};
 
+/// Heartbeat timeout of a node that has announced a restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node must stay ready for its down count to be reset.
 const FLAP_RESET_PERIOD: Duration = Duration::from_secs(600);
 /// How long a node gets no new tasks after going down twice. Doubles each further time.
@@ -119,6 +122,19 @@ pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
     node
 }
 
+/// Returns how long the node `id` may stay without a heartbeat before it is marked down.
+#[must_use]
+pub fn heartbeat_timeout(store: &Store, settings: &Settings, id: NodeId) -> Duration {
+    if !store.node(id).is_some_and(|node| node.is_restarting()) {
+        return settings.node_down_after;
+    }
+    // Fenced tasks stop when the lease expires, so waiting longer would only delay their failover.
+    let is_fenced =
+        store.node_tasks(id).any(|task| task.spec.fenced && !task.state().is_terminal());
+    let limit = if is_fenced { settings.fencing_lease } else { RESTART_TIMEOUT };
+    limit.min(RESTART_TIMEOUT).max(settings.node_down_after)
+}
+
 /// Returns the node marked as down after a heartbeat timeout.
 #[must_use]
 pub fn marked_down(node: &Node, now: SystemTime) -> Node {
@@ -128,7 +144,10 @@ pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     node.status.recent_down_count =
         if was_stable { 1 } else { node.status.recent_down_count.saturating_add(1) };
     node.status.set_state(NodeState::Down);
-    node.status.message = "heartbeat timed out".to_owned();
+    node.status.message = match node.is_restarting() {
+        true => "the agent stopped and did not start again".to_owned(),
+        false => "heartbeat timed out".to_owned(),
+    };
     node.status.unschedulable_reason = None;
     node.status.port_conflicts.clear();
     node.status.changed_at = Some(timestamp(now));
@@ -179,6 +198,28 @@ mod tests {
         assert_eq!(flapping_until(&node, at(59)), None, "the clock was ahead");
         let node = back(&marked_down(&node, at(60 + 600)), at(700));
         assert_eq!(flapping_until(&node, at(700)), None, "ten stable minutes reset the backoff");
+    }
+
+    #[test]
+    fn announced_restart_extends_the_timeout_until_the_node_returns() {
+        use shoal_proto::v1::{NodeCondition, TaskState};
+
+        use crate::testing::{Cluster, placed, service, task, task_spec_of};
+
+        let (mut cluster, mut restarting) = (Cluster::default(), node(1));
+        let seconds = |store: &Store| {
+            heartbeat_timeout(store, &Settings::from_store(store), node(1).id).as_secs()
+        };
+        restarting.status.unschedulable_reason = Some(NodeCondition::Restarting.with_message(""));
+        cluster.put(restarting.clone());
+        assert_eq!(seconds(&cluster.store), 30);
+        let mut db = service(1, "db", 1);
+        task_spec_of(&mut db).fenced = true;
+        cluster.put(db.clone());
+        cluster.put(placed(task(1, &db, 1), 1, TaskState::Running));
+        assert_eq!(seconds(&cluster.store), 10, "the fencing lease is the limit");
+        cluster.put(back(&restarting, at(0)));
+        assert_eq!(seconds(&cluster.store), 3);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use shoal_proto::v1;
-use shoal_proto::{IdError, StackId};
+use shoal_proto::{IdError, PROTOCOL_VERSION, StackId};
 
 use super::change::{Change, Observation};
 use super::object::{
@@ -24,6 +24,12 @@ pub enum ConvertError {
         /// The invalid input.
         text: String,
     },
+    /// The cluster has activated a protocol version that this build does not support.
+    #[error(
+        "the cluster uses protocol version {0}, but this version of Shoal supports only \
+         {PROTOCOL_VERSION}; upgrade Shoal on this node"
+    )]
+    NewerProtocol(u32),
     /// A kind of object or change that this version does not know.
     #[error("unknown {what}; it was written by a newer version")]
     Unknown {
@@ -430,7 +436,12 @@ impl TryFrom<v1::Cluster> for Cluster {
     type Error = ConvertError;
 
     fn try_from(cluster: v1::Cluster) -> Result<Self, ConvertError> {
-        Ok(Self { meta: cluster.meta.into(), state: cluster.state.unwrap_or_default() })
+        let state = cluster.state.unwrap_or_default();
+        // Every log, snapshot and backup passes this check before it can lose an unknown field.
+        if state.protocol > PROTOCOL_VERSION {
+            return Err(ConvertError::NewerProtocol(state.protocol));
+        }
+        Ok(Self { meta: cluster.meta.into(), state })
     }
 }
 

@@ -76,6 +76,18 @@ impl Node {
         self.status.unschedulable_reason.as_ref().map(|reason| reason.condition())
     }
 
+    /// Returns whether the node's agent has announced a restart and has not returned yet.
+    #[must_use]
+    pub fn is_restarting(&self) -> bool {
+        self.condition() == Some(NodeCondition::Restarting)
+    }
+
+    /// Returns whether the node's agent is running, as far as the managers know.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.status.state() == shoal_proto::v1::NodeState::Ready && !self.is_restarting()
+    }
+
     /// Returns the node's effective role. A demoted node remains a manager until it has left the
     /// Raft group, because its vote may be needed for that change.
     #[must_use]

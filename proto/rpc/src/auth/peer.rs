@@ -1,10 +1,9 @@
 //! Middleware for services on the node port.
 
-use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::future::Either;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
@@ -13,6 +12,7 @@ use tower::Service;
 use super::principal::forwarded_user;
 use super::{Members, Principal, authorize, certificate_required};
 use crate::identity::NodeIdentity;
+use crate::newer_client;
 
 /// Authenticates each request by its client certificate and authorizes it.
 #[derive(Clone)]
@@ -41,11 +41,12 @@ impl<S> PeerAuth<S> {
 
 impl<S> Service<Request<Body>> for PeerAuth<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>>,
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Future: Send,
 {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, S::Error>>>;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -53,9 +54,19 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let principal = self.authenticate(&request);
-        match principal.and_then(|principal| authorize(&mut request, principal, &*self.members)) {
-            Ok(_) => Either::Left(self.inner.call(request)),
-            Err(status) => Either::Right(ready(Ok(status.into_http()))),
-        }
+        let method =
+            principal.and_then(|principal| authorize(&mut request, principal, &*self.members));
+        // Call the instance that has been polled for readiness.
+        let clone = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, clone);
+        Box::pin(async move {
+            if let Err(status) = method {
+                return Ok(status.into_http());
+            }
+            match newer_client::check(request).await {
+                Ok(request) => inner.call(request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        })
     }
 }

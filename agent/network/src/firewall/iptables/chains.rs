@@ -1,9 +1,7 @@
 //! iptables tables and chain names. Chain names include the instance name, so that agents on the
 //! same host do not collide.
 
-use std::collections::hash_map::DefaultHasher;
 use std::fmt;
-use std::hash::{Hash, Hasher};
 
 use crate::model::name::InstanceNames;
 
@@ -91,9 +89,7 @@ impl Chains {
 }
 
 fn hex(key: &str) -> String {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    format!("{:016x}", hasher.finish())
+    format!("{:016x}", shoal_proto::stable_hash(key))
 }
 
 #[cfg(test)]

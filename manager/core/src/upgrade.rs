@@ -1,0 +1,163 @@
+//! The cluster's protocol version: the newest version that all managers support.
+//!
+//! A manager drops the fields that it does not know from its store, so a feature must stay inactive
+//! until the cluster's version includes it ([`shoal_proto::Feature`]). The version never decreases,
+//! and no older node becomes a manager.
+
+use std::sync::Arc;
+
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::v1::{ClusterVersions, NodeRole};
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Node, Store};
+
+/// Error returned when a node's version does not fit the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VersionError {
+    /// The node is too old for its role.
+    #[error(
+        "the node has protocol version {found}, but a {role} of this cluster needs at least \
+         {needed}; upgrade Shoal on the node"
+    )]
+    TooOld {
+        /// The node's protocol version.
+        found: u32,
+        /// The oldest acceptable version.
+        needed: u32,
+        /// The role that the node has or asks for.
+        role: NodeRole,
+    },
+    /// The node is more than one version ahead of this manager.
+    #[error(
+        "the node has protocol version {found}, but the leader has version {PROTOCOL_VERSION}; \
+         upgrade the managers first, one minor release at a time"
+    )]
+    TooNew {
+        /// The node's protocol version.
+        found: u32,
+    },
+}
+
+/// Returns the cluster's protocol version, or 0 before the cluster is bootstrapped.
+#[must_use]
+pub fn cluster_protocol(store: &Store) -> u32 {
+    store.cluster().map_or(0, |cluster| cluster.state.protocol)
+}
+
+/// Checks that a node with the protocol version `found` may have `role`.
+///
+/// # Errors
+///
+/// Returns an error if the node is more than one version behind or ahead, or would be a
+/// manager that lacks active features.
+pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), VersionError> {
+    let cluster = cluster_protocol(store);
+    let needed = cluster.saturating_sub(u32::from(role == NodeRole::Worker));
+    if found < needed {
+        return Err(VersionError::TooOld { found, needed, role });
+    }
+    // Compare with this build, so that a single manager that skipped a release accepts itself.
+    if found > PROTOCOL_VERSION + 1 {
+        return Err(VersionError::TooNew { found });
+    }
+    Ok(())
+}
+
+/// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also
+/// write the cluster object, so a concurrent change of the managers causes a conflict.
+pub fn activate(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+    let oldest = managers(store).map(|node| node.description.protocol).min().unwrap_or(0);
+    if let Some(cluster) = store.cluster().filter(|cluster| cluster.state.protocol < oldest) {
+        let mut new = (**cluster).clone();
+        new.state.protocol = oldest;
+        changes.update(context, new);
+    }
+}
+
+/// Summarizes the versions in the cluster.
+#[must_use]
+pub fn versions(store: &Store) -> ClusterVersions {
+    let newest = store.nodes().map(|node| node.description.protocol).max().unwrap_or(0);
+    let outdated = managers(store).filter(|node| node.description.protocol < newest);
+    let mut versions = ClusterVersions {
+        protocol: cluster_protocol(store),
+        outdated_managers: outdated.map(|node| node.spec.name.clone()).collect(),
+        ..ClusterVersions::default()
+    };
+    versions.outdated_managers.sort();
+    for node in store.nodes().filter(|node| !node.description.agent_version.is_empty()) {
+        *versions.agents.entry(node.description.agent_version.clone()).or_default() += 1;
+    }
+    versions
+}
+
+/// Returns the nodes that receive the Raft log, including those that are down or being demoted.
+fn managers(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
+    store.nodes().filter(|node| node.effective_role() == NodeRole::Manager)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use shoal_proto::v1::{ClusterState, NodeState};
+
+    use super::*;
+    use crate::node::{NodeError, NodeUpdate, update};
+    use crate::store::{self, Meta};
+    use crate::testing::{Cluster, node};
+
+    fn cluster_at(protocol: u32) -> Cluster {
+        let mut cluster = Cluster::default();
+        let state = ClusterState { protocol, ..ClusterState::default() };
+        cluster.put(store::Cluster { meta: Meta::default(), state });
+        cluster
+    }
+
+    fn manager(number: u64, protocol: u32) -> Node {
+        let mut node = node(number.into());
+        (node.raft_id, node.description.protocol) = (NonZeroU64::new(number), protocol);
+        node
+    }
+
+    fn activated(cluster: &mut Cluster) -> u32 {
+        cluster.commit(|store, context, changes| activate(store, context, changes));
+        cluster_protocol(&cluster.store)
+    }
+
+    #[test]
+    fn version_rises_with_the_last_manager_and_never_falls() {
+        let mut cluster = cluster_at(3);
+        let mut down = manager(2, 3);
+        down.status.set_state(NodeState::Down);
+        for node in [manager(1, 4), down, node(3)] {
+            cluster.put(node);
+        }
+        assert_eq!(activated(&mut cluster), 3);
+        assert_eq!(versions(&cluster.store).outdated_managers, ["node-2"]);
+        cluster.put(manager(2, 4));
+        assert_eq!(activated(&mut cluster), 4, "an old worker does not delay the activation");
+        cluster.put(manager(2, 3));
+        assert_eq!(activated(&mut cluster), 4);
+    }
+
+    #[test]
+    fn admits_only_adjacent_versions() {
+        let own = PROTOCOL_VERSION;
+        let store = cluster_at(own).store;
+        let admitted = |role| -> Vec<u32> {
+            (0..own + 5).filter(|found| check_node(&store, *found, role).is_ok()).collect()
+        };
+        assert_eq!(admitted(NodeRole::Worker), [own - 1, own, own + 1]);
+        assert_eq!(admitted(NodeRole::Manager), [own, own + 1]);
+    }
+
+    #[test]
+    fn old_worker_cannot_be_promoted() {
+        let promote = NodeUpdate { role: Some(NodeRole::Manager), ..NodeUpdate::default() };
+        let (result, _) = cluster_at(1)
+            .propose(|store, context, changes| update(store, &node(1), &promote, context, changes));
+        assert!(matches!(result, Err(NodeError::Version(_))), "{result:?}");
+    }
+}

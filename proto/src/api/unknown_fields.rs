@@ -1,0 +1,45 @@
+//! Finds the parts of an encoded request that decoding would silently drop.
+
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost_reflect::{Kind, MessageDescriptor};
+
+use super::json::DESCRIPTORS;
+
+/// Nesting depth at which prost refuses to decode a message.
+const MAX_DEPTH: usize = 100;
+
+/// Describes the first unknown field or enum value in a request to the gRPC method at `path`.
+/// Unknown methods and malformed messages are left for the server to report.
+#[must_use]
+pub fn find_in_request(path: &str, request: &[u8]) -> Option<String> {
+    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+    let service = DESCRIPTORS.get_service_by_name(service)?;
+    let method = service.methods().find(|method| method.name() == name)?;
+    find(&method.input(), request, MAX_DEPTH)
+}
+
+fn find(message: &MessageDescriptor, mut bytes: &[u8], depth: usize) -> Option<String> {
+    loop {
+        let (number, wire_type) = decode_key(&mut bytes).ok()?;
+        let Some(field) = message.get_field(number) else {
+            return Some(format!("field {number} of {}", message.name()));
+        };
+        let start = bytes;
+        skip_field(wire_type, number, &mut bytes, DecodeContext::default()).ok()?;
+        let mut value = &start[..start.len() - bytes.len()];
+        if wire_type == WireType::LengthDelimited {
+            decode_varint(&mut value).ok()?;
+        }
+        let unknown = match field.kind() {
+            Kind::Message(inner) => find(&inner, value, depth.checked_sub(1)?),
+            // A packed list holds several values.
+            Kind::Enum(known) => std::iter::from_fn(|| decode_varint(&mut value).ok())
+                .find(|number| known.get_value(*number as i32).is_none())
+                .map(|number| format!("value {number} of {}", known.name())),
+            _ => None,
+        };
+        if unknown.is_some() {
+            return unknown;
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! The protocol version, which covers everything that two releases share: messages between nodes,
+//! the Raft log, backups and the data directory. See docs/internals/changing-formats.md.
+
+use siphasher::sip::SipHasher13;
+
+/// Protocol version of this build. A release that changes any format increments it by one.
+pub const PROTOCOL_VERSION: u32 = 9;
+/// Oldest protocol version whose data directories and backups this build reads. Lower numbers
+/// belong to development builds before the first release.
+pub const OLDEST_DATA_VERSION: u32 = 9;
+
+/// A behavior that managers of an earlier protocol version would mishandle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// A stopping agent reports [`crate::v1::NodeCondition::Restarting`].
+    RestartAnnouncements,
+}
+
+impl Feature {
+    /// Returns whether the feature is part of `protocol`, the version of the cluster or of a node.
+    #[must_use]
+    pub fn is_in(self, protocol: u32) -> bool {
+        let since = match self {
+            Self::RestartAnnouncements => 9,
+        };
+        protocol >= since
+    }
+}
+
+/// Hashes `bytes` for a name that outlives the process. Unlike the standard library's hashers, the
+/// result is the same for every release, compiler and architecture. It is not collision-resistant.
+#[must_use]
+pub fn stable_hash(bytes: impl AsRef<[u8]>) -> u64 {
+    SipHasher13::new().hash(&[bytes.as_ref(), &[0xff]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stable_hash_never_changes() {
+        assert_eq!(stable_hash("shoal"), 0x01c0_4124_a785_8d26);
+    }
+}
