@@ -511,6 +511,7 @@ async fn open_node(
         payloads: open_payloads(config)?,
         docker_sockets,
         reports: Reports::default(),
+        events: Default::default(),
         health_results: HealthResults::default(),
         lease: Lease::default(),
         statuses,

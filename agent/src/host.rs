@@ -131,7 +131,7 @@ pub(crate) fn boot_id() -> String {
     read_trimmed("/proc/sys/kernel/random/boot_id")
 }
 
-fn cpus() -> i64 {
+pub(crate) fn cpus() -> i64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as i64)
 }
 

@@ -12,6 +12,7 @@ mod fuzz;
 mod helper_stdin;
 mod mount_sources;
 mod pack;
+mod stat;
 mod unpack;
 
 use std::fs;
@@ -36,6 +37,7 @@ use active_copies::Copier;
 pub use error::ArchiveError;
 use helper_stdin::Input;
 pub use mount_sources::MountSources;
+pub use stat::PathStat;
 
 use crate::error::{Context, SetupError};
 use crate::init::enter_user_namespace;
@@ -45,7 +47,7 @@ use crate::init::nested_mounts::MountTracker;
 use crate::init_config::{IdRange, Rootfs};
 use crate::launch::user_namespace;
 use crate::rootfs::path_resolver::PathResolver;
-use crate::rootfs::root_dir::CreateDenied;
+use crate::rootfs::root_dir::{CreateDenied, Root};
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::{shim, shim_protocol, sys};
 
@@ -63,6 +65,8 @@ pub enum Archive {
         /// Whether to follow a final symlink and archive its target under the symlink's name.
         follow: bool,
     },
+    /// Writes the [`PathStat`] of a path in the container to standard output, as JSON.
+    Stat(PathBuf),
     /// Writes an archive of the whole rootfs, excluding mounts.
     Export,
     /// Extracts standard input into the path if it is a directory, and otherwise under that name.
@@ -73,6 +77,8 @@ pub enum Archive {
         path: PathBuf,
         /// Whether to preserve the owners in the archive. Otherwise files are owned by root.
         keep_owners: bool,
+        /// The owner of all files, as `user[:group]` in the container. Overrides `keep_owners`.
+        owner: Option<String>,
         /// Whether the destination must be an existing directory.
         must_be_dir: bool,
     },
@@ -268,12 +274,23 @@ fn run(
     match archive {
         Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
         Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),
-        Archive::Unpack { path, keep_owners, must_be_dir } => {
+        Archive::Stat(path) => stat::stat(&root, path, io::stdout().lock()),
+        Archive::Unpack { path, keep_owners, owner, must_be_dir } => {
+            let owner = owner.as_deref().map(resolve_owner).transpose()?;
             let input =
                 Input::new().map_err(|error| ArchiveError::HelperFailed(error.to_string()))?;
-            let done = unpack::unpack(&root, path, *keep_owners, *must_be_dir, &input);
+            let done = unpack::unpack(&root, path, *keep_owners, owner, *must_be_dir, &input);
             done.map_err(|error| if input.is_terminated() { ArchiveError::Aborted } else { error })
         }
+    }
+}
+
+/// Looks up the UID and GID of `user[:group]` in the container, after [`enter`].
+fn resolve_owner(owner: &str) -> Result<(u32, u32), ArchiveError> {
+    let root = Root::current().map_err(SetupError::Io);
+    match root.and_then(|root| crate::init::user::resolve(&root, &[], owner, &[])) {
+        Ok(identity) => Ok((identity.uid, identity.gid)),
+        Err(error) => Err(ArchiveError::Archive(format!("cannot set the owner: {error}"))),
     }
 }
 

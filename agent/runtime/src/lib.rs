@@ -32,7 +32,7 @@ mod shim_spawner;
 pub mod spec;
 mod sys;
 
-pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, StoppedFiles};
+pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};

@@ -3,6 +3,7 @@
 mod cluster_view;
 pub(crate) mod disk;
 mod docker_sockets;
+mod events;
 mod health_results;
 mod ingress_drain;
 mod leader_client;
@@ -41,6 +42,7 @@ use crate::host::opaque_arc::Handle;
 
 pub(crate) use cluster_view::ClusterView;
 pub(crate) use docker_sockets::DockerSockets;
+pub(crate) use events::EventLog;
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
 pub(crate) use leader_client::{LeaderClient, LeaderError};
@@ -104,6 +106,7 @@ pub(crate) struct Shared {
     pub(crate) metrics_listen: Option<SocketAddr>,
     pub(crate) userns: UsernsPolicy,
     pub(crate) reports: Reports,
+    pub(crate) events: Arc<EventLog>,
     pub(crate) health_results: HealthResults,
     pub(crate) lease: Lease,
     pub(crate) statuses: StatusStore,

@@ -2,6 +2,7 @@
 //! from which a restarted agent resumes. While it runs, a supervisor task records its exit and
 //! applies its restart policy.
 
+mod attach;
 mod connect;
 mod create;
 mod events;
@@ -29,7 +30,6 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 use tokio::sync::watch;
 
-pub(crate) use events::EventLog;
 use exit::{RequestSequence, Run};
 pub(crate) use lookup::Target;
 pub(crate) use network::{port_warning, shown_ports};
@@ -86,7 +86,6 @@ struct Shared {
     sync_needed: tokio::sync::Notify,
     /// ID, name and exit code of recently removed containers.
     removed: Mutex<VecDeque<(String, String, i32)>>,
-    history: Arc<EventLog>,
 }
 
 /// A standalone container.
@@ -107,6 +106,10 @@ pub(crate) struct StandaloneContainer {
     /// The most recent run.
     run: Mutex<Arc<Run>>,
     requests: RequestSequence,
+    /// The exit code of the latest exit or failed start.
+    last_exit: watch::Sender<i32>,
+    /// Clients to attach at the next start.
+    pending_attaches: Mutex<Vec<attach::PendingAttach>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -125,6 +128,8 @@ impl StandaloneContainer {
             settings: tokio::sync::Mutex::default(),
             run: Mutex::default(),
             requests: RequestSequence::default(),
+            last_exit: watch::Sender::new(0),
+            pending_attaches: Mutex::default(),
         })
     }
 
@@ -165,6 +170,17 @@ impl StandaloneContainer {
 
     fn run(&self) -> Arc<Run> {
         lock(&self.run).clone()
+    }
+
+    /// Returns a future for the exit code of the first exit or failed start after this call. Unlike
+    /// [`Self::wait_until`], it cannot miss an exit that is followed by a restart.
+    pub(crate) fn next_exit(&self) -> impl Future<Output = i32> + Send + use<> {
+        let mut exits = self.last_exit.subscribe();
+        async move {
+            // Fails only if the container has been dropped.
+            let _ = exits.changed().await;
+            *exits.borrow()
+        }
     }
 
     /// Waits until the state satisfies `done`, and returns that state.
@@ -218,7 +234,6 @@ impl StandaloneContainers {
             creating: Mutex::default(),
             sync_needed: tokio::sync::Notify::new(),
             removed: Mutex::default(),
-            history: Arc::default(),
         };
         Ok(Self { shared: Handle::new(shared) })
     }
@@ -300,10 +315,18 @@ impl StandaloneContainers {
         standalone: &StandaloneContainer,
         change: impl FnOnce(&mut ContainerRecord),
     ) {
-        let state = standalone.state();
-        let before = state.status();
-        self.change(standalone, change);
-        self.emit_state_events(standalone, &state);
+        let before = standalone.state().status();
+        self.change(standalone, |record| {
+            let old = record.state.clone().unwrap_or_default();
+            change(record);
+            // Emit under the record's lock, so that `die` precedes the `stop` that waits for it.
+            self.emit_state_events(record, &old);
+            if let Some(new) = &record.state
+                && new.finished_at.is_some_and(|at| Some(at) != old.finished_at)
+            {
+                standalone.last_exit.send_replace(new.exit_code);
+            }
+        });
         let after = standalone.state();
         if after.status() != before {
             tracing::info!(

@@ -3,6 +3,7 @@
 mod assignments;
 mod cleanup;
 mod container;
+mod events;
 mod fencing;
 pub(crate) mod mount_changes;
 mod orphaned;
@@ -27,6 +28,7 @@ use tokio::task::{JoinHandle, JoinSet};
 pub(crate) use assignments::{Assigned, mtu};
 pub(crate) use cleanup::{collect_garbage, purge_files, release_run};
 pub(crate) use container::{effective_spec, labels, name, settings};
+pub(crate) use events::emit_event;
 pub(crate) use stop::stop_manually;
 pub(crate) use template::expand_templates;
 
@@ -237,7 +239,11 @@ impl Tasks {
         tokio::spawn(async move {
             // Clean up even if the worker panicked.
             let _ = worker.handle.await;
-            node.leaving().remove(&id);
+            let task = node.leaving().remove(&id);
+            let status = node.statuses.status(&id).unwrap_or_default();
+            if let Some(task) = task.filter(|_| !status.container_id.is_empty()) {
+                emit_event(&node, &task, "destroy", &[]);
+            }
             node.ingress_drain.remove(&id);
             cleanup::purge(&node, &id).await;
         });

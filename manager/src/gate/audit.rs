@@ -88,7 +88,7 @@ impl AuditLog {
         method: &str,
         subject: &Subject,
     ) -> Result<(), Status> {
-        let action = if method == "ExecContainer" { "exec" } else { "call" };
+        let action = if matches!(method, "ExecContainer" | "CreateExec") { "exec" } else { "call" };
         if self.record(&user.author, event(action, method, subject, "")) || user.is_admin() {
             return Ok(());
         }

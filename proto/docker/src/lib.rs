@@ -3,15 +3,19 @@
 //! - [`inspect_json`] converts API messages to the documents that `docker inspect` prints.
 //! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
 //! - [`filter`] implements the `--filter` options of Docker's listings.
+//! - [`event`], [`top`] and [`detach_keys`] implement the formats of those features.
 //! - [`status`] derives the states that listings display and filters match.
 //!
 //! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on
 //! `shoal-proto`.
 
+pub mod detach_keys;
+pub mod event;
 pub mod filter;
 pub mod inspect_json;
 pub mod status;
 mod template_value;
 pub mod text;
+pub mod top;
 
 pub use template_value::{Method, Nothing, Value};

@@ -20,6 +20,7 @@ fn fuzz_copies_into_containers() {
                     &PathResolver::new(SafeDir::from_path(root).unwrap()),
                     Path::new(path),
                     keep_owners,
+                    None,
                     false,
                     bytes,
                 )

@@ -19,11 +19,13 @@ use super::{ArchiveError, PathResolver};
 /// The name prefix of incomplete files, which is followed by the helper's PID.
 const TEMP_PREFIX: &str = ".shoal-copying-";
 
-/// Extracts an archive into `path` if it is a directory, and otherwise under that name.
+/// Extracts an archive into `path` if it is a directory, and otherwise under that name. `owner`
+/// replaces the UID and GID of every entry.
 pub(super) fn unpack(
     root: &PathResolver,
     path: &Path,
     keep_owners: bool,
+    owner: Option<(u32, u32)>,
     must_be_dir: bool,
     input: impl Read,
 ) -> Result<(), ArchiveError> {
@@ -31,10 +33,12 @@ pub(super) fn unpack(
     let mut target = Target::find(root, path, must_be_dir)?;
     let open =
         (PathBuf::from("/"), Rc::new(root.dir(Path::new("/")).map_err(ArchiveError::file(path))?));
+    let keep_owners = keep_owners || owner.is_some();
     let mut unpacker = Unpacker { root, keep_owners, dirs: Vec::new(), open };
-    while let Some(entry) =
+    while let Some(mut entry) =
         archive.next().map_err(|error| ArchiveError::Archive(error.to_string()))?
     {
+        (entry.uid, entry.gid) = owner.unwrap_or((entry.uid, entry.gid));
         let relative = sanitize(entry.name());
         if relative.as_os_str().is_empty() {
             // This is the archive's root entry. An existing destination directory is left
@@ -388,7 +392,7 @@ mod tests {
                 symlink("etc", at("home")).unwrap();
             };
             let archive = InterruptedReader(&archive[..length], Some(swap), &archive[length..]);
-            let error = unpack(&root, Path::new("/"), false, true, archive).unwrap_err();
+            let error = unpack(&root, Path::new("/"), false, None, true, archive).unwrap_err();
             assert!(error.to_string().contains("directory was replaced"), "{error}");
             assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
             assert_eq!(fs::read_dir(at("etc")).unwrap().count(), 0);
@@ -416,7 +420,7 @@ mod tests {
             PathResolver::new(SafeDir::from_path(dir.path()).unwrap()),
             archive.into_inner().unwrap(),
         );
-        unpack(&root, Path::new("/"), false, true, &archive[..]).unwrap();
+        unpack(&root, Path::new("/"), false, None, true, &archive[..]).unwrap();
         assert_eq!(fs::metadata(at("etc")).unwrap().permissions().mode() & 0o7777, 0o711);
         let mut value = [0; VALUE.len()];
         rustix::fs::getxattr(at("own/file"), "user.note", &mut value[..]).unwrap();
@@ -434,7 +438,8 @@ mod tests {
         header.set_mode(0o640);
         archive.append_data(&mut header, "file", &[b'x'; 3000][..]).unwrap();
         let archive = archive.into_inner().unwrap();
-        let copy = |length: usize| unpack(&root, Path::new("/"), false, true, &archive[..length]);
+        let copy =
+            |length: usize| unpack(&root, Path::new("/"), false, None, true, &archive[..length]);
         for length in [512, 600, 512 + 2999] {
             let error = copy(length).unwrap_err().to_string();
             assert!(error.contains("/file: the tar archive ends"), "{error}");

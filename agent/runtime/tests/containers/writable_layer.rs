@@ -34,7 +34,8 @@ pub(super) fn copy_from_created_container_uses_its_mounts(fixture: &Fixture) {
 pub(super) fn start_cancels_stalled_copy(fixture: &Fixture) {
     let request = fixture.request("box", &COMMAND, |_| {});
     let rootfs = request.rootfs.clone();
-    let archive = Archive::Unpack { path: "/tmp".into(), keep_owners: false, must_be_dir: true };
+    let archive =
+        Archive::Unpack { path: "/tmp".into(), keep_owners: false, owner: None, must_be_dir: true };
     let files = || {
         Ok::<_, std::convert::Infallible>(StoppedFiles {
             rootfs: rootfs.clone(),

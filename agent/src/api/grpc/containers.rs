@@ -106,11 +106,13 @@ impl Containers for ContainersApi {
         reply(self.ops.disconnect_network(request.into_inner()).await)
     }
 
+    type WaitContainerStream = ResponseStream<v1::WaitContainerResponse>;
+
     async fn wait_container(
         &self,
         request: Request<v1::WaitContainerRequest>,
-    ) -> Reply<v1::WaitContainerResponse> {
-        reply(self.ops.wait_container(request.into_inner()).await)
+    ) -> Reply<Self::WaitContainerStream> {
+        reply_stream(self.ops.wait_container(request.into_inner()))
     }
 
     async fn list_containers(
@@ -161,6 +163,64 @@ impl Containers for ContainersApi {
         request: Request<Streaming<v1::ExecStreamRequest>>,
     ) -> Reply<Self::ExecContainerStream> {
         reply_stream(self.ops.exec_container(input(request)).await)
+    }
+
+    async fn create_exec(
+        &self,
+        request: Request<v1::CreateExecRequest>,
+    ) -> Reply<v1::CreateExecResponse> {
+        reply(self.ops.create_exec(request.into_inner()))
+    }
+
+    type StartExecStream = ResponseStream<v1::StartExecResponse>;
+
+    async fn start_exec(
+        &self,
+        request: Request<Streaming<v1::StartExecRequest>>,
+    ) -> Reply<Self::StartExecStream> {
+        reply_stream(self.ops.start_exec(input(request)).await)
+    }
+
+    async fn inspect_exec(
+        &self,
+        request: Request<v1::InspectExecRequest>,
+    ) -> Reply<v1::InspectExecResponse> {
+        reply(self.ops.inspect_exec(&request.get_ref().id))
+    }
+
+    async fn resize_exec(
+        &self,
+        request: Request<v1::ResizeExecRequest>,
+    ) -> Reply<v1::ResizeExecResponse> {
+        reply(self.ops.resize_exec(request.get_ref()))
+    }
+
+    async fn resize_container(
+        &self,
+        request: Request<v1::ResizeContainerRequest>,
+    ) -> Reply<v1::ResizeContainerResponse> {
+        reply(self.ops.resize_container(request.into_inner()).await)
+    }
+
+    async fn get_container_counters(
+        &self,
+        request: Request<v1::GetContainerCountersRequest>,
+    ) -> Reply<v1::GetContainerCountersResponse> {
+        reply(self.ops.get_container_counters(request.into_inner()).await)
+    }
+
+    async fn stat_container_path(
+        &self,
+        request: Request<v1::StatContainerPathRequest>,
+    ) -> Reply<v1::StatContainerPathResponse> {
+        reply(self.ops.stat_container_path(request.into_inner()).await)
+    }
+
+    async fn get_engine_info(
+        &self,
+        _: Request<v1::GetEngineInfoRequest>,
+    ) -> Reply<v1::GetEngineInfoResponse> {
+        reply(Ok(self.ops.get_engine_info()))
     }
 
     type ForwardPortStream = ResponseStream<v1::ForwardPortResponse>;

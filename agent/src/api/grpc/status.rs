@@ -27,7 +27,7 @@ impl From<OpError> for Status {
                 Self::not_found(message).with_object(NotFound, "network", &name)
             }
             OpError::ExecNotFound(id) => {
-                Self::not_found(message).with_object(NotFound, "exec", &id.to_string())
+                Self::not_found(message).with_object(NotFound, "exec", &id)
             }
             OpError::NotRunning | OpError::TaskNotRunning(_) => {
                 Self::failed_precondition(message).with_object(NotRunning, "container", "")

@@ -2,6 +2,8 @@
 //! containers.
 
 mod commit;
+mod engine_info;
+mod exec_instances;
 mod execs;
 mod files;
 mod inspect;
@@ -10,6 +12,7 @@ mod prune;
 mod stats;
 mod streams;
 mod top;
+mod wait;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,28 +23,30 @@ use shoal_proto::spec::signal;
 use shoal_proto::v1;
 use shoal_proto::v1::{
     ContainerRequest, ContainerResponse, ListContainersResponse, RestartCondition, Task,
-    WaitContainerResponse,
 };
 use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
-use crate::engine::container::UNKNOWN_EXIT_CODE;
 use crate::engine::node::Node;
-use crate::engine::standalone::{
-    StandaloneContainer, StandaloneContainers, StandaloneError, Target, port_warning,
-};
+use crate::engine::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
 use crate::engine::{Caller, task};
 
 /// Operations on this node's containers.
 pub(crate) struct ContainerOps {
     pub(super) standalone: StandaloneContainers,
     execs: execs::Execs,
+    exec_instances: exec_instances::ExecInstances,
     commits: commit::CommitLocks,
 }
 
 impl ContainerOps {
     pub(crate) fn new(standalone: StandaloneContainers) -> Self {
-        Self { standalone, execs: execs::Execs::default(), commits: commit::CommitLocks::default() }
+        Self {
+            standalone,
+            execs: execs::Execs::default(),
+            exec_instances: Default::default(),
+            commits: commit::CommitLocks::default(),
+        }
     }
 
     fn node(&self) -> &Node {
@@ -167,7 +172,13 @@ impl ContainerOps {
         let warnings = self.check_mounts(&container).unwrap_or_default();
         match self.standalone.start(&container, None).await {
             Ok(_) => Ok(with_warnings(self.persist_and_reply(&container).await?, warnings)),
-            Err(failure) => Err(OpError::Failed(failure.message)),
+            Err(failure) => {
+                // Docker clients wait for the removal of a `--rm` container that failed to start.
+                if !container.is_up() {
+                    self.standalone.auto_remove(&container).await;
+                }
+                Err(OpError::Failed(failure.message))
+            }
         }
     }
 
@@ -288,39 +299,6 @@ impl ContainerOps {
         self.persist_and_reply(&container).await
     }
 
-    pub(crate) async fn wait_container(
-        &self,
-        request: v1::WaitContainerRequest,
-    ) -> Result<WaitContainerResponse, OpError> {
-        let target = match self.target(&request.container) {
-            Err(error @ OpError::Container(StandaloneError::Missing(_))) if request.resumed => {
-                let exit_code = self.standalone.exit_code_of_removed(&request.container);
-                let response = exit_code.map(|exit_code| WaitContainerResponse { exit_code });
-                return response.ok_or(error);
-            }
-            target => target?,
-        };
-        let container = match target {
-            Target::Standalone(container) => container,
-            Target::Task(task) => {
-                let exit = self.node().runtime.wait(&task.id).await?;
-                let exit_code = exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
-                return Ok(WaitContainerResponse { exit_code });
-            }
-        };
-        let before = container.state().finished_at;
-        let ended = container.wait_until(|state| {
-            // As in Docker, return when this run exits, even if the restart policy restarts it.
-            let has_ended = state.finished_at.is_some() && state.finished_at != before;
-            has_ended
-                || self.standalone.is_removed(&container)
-                || !(request.next || container.is_up())
-        });
-        let exit_code = ended.await.exit_code;
-        self.standalone.persist(&container).await;
-        Ok(WaitContainerResponse { exit_code })
-    }
-
     pub(crate) async fn list_containers(
         &self,
         request: v1::ListContainersRequest,
@@ -380,6 +358,17 @@ impl ContainerOps {
         streams::attach(self, request).await
     }
 
+    pub(crate) async fn resize_container(
+        &self,
+        request: v1::ResizeContainerRequest,
+    ) -> Result<v1::ResizeContainerResponse, OpError> {
+        let target = self.target(&request.container)?;
+        let (_reader, mut writer) = self.node().runtime.attach(target.id(), false).await?;
+        let resize = streams::size(request.size.unwrap_or_default());
+        writer.send(&resize).await.map_err(|_| OpError::NotRunning)?;
+        Ok(v1::ResizeContainerResponse {})
+    }
+
     pub(crate) async fn exec_container(
         &self,
         request: OpStream<v1::ExecStreamRequest>,
@@ -407,6 +396,14 @@ impl ContainerOps {
         request: v1::ContainerStatsRequest,
     ) -> Result<OpStream<v1::ContainerStatsResponse>, OpError> {
         stats::stream(self, request)
+    }
+
+    pub(crate) async fn get_container_counters(
+        &self,
+        request: v1::GetContainerCountersRequest,
+    ) -> Result<v1::GetContainerCountersResponse, OpError> {
+        let (node, target) = (self.node().clone(), self.target(&request.container)?);
+        Ok(tokio::task::spawn_blocking(move || stats::counters(&node, &target)).await?)
     }
 
     pub(crate) fn watch_node(
@@ -462,6 +459,13 @@ impl ContainerOps {
     ) -> Result<OpStream<v1::CopyFromContainerResponse>, OpError> {
         let target = self.target(&request.container)?;
         files::copy_from(self.node(), &target, &request, &caller).await
+    }
+
+    pub(crate) async fn stat_container_path(
+        &self,
+        request: v1::StatContainerPathRequest,
+    ) -> Result<v1::StatContainerPathResponse, OpError> {
+        files::stat(self.node(), &self.target(&request.container)?, request.path).await
     }
 
     pub(crate) async fn copy_to_container(

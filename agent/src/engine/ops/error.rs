@@ -30,7 +30,7 @@ pub(crate) enum OpError {
     #[error("no such network: {0}")]
     NetworkNotFound(String),
     #[error("no exec {0} in the container")]
-    ExecNotFound(u32),
+    ExecNotFound(String),
     #[error("the container is not running")]
     NotRunning,
     /// A service's task is not running. The message says how to replace it.

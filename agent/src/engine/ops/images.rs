@@ -23,8 +23,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{OpError, OpStream};
 use crate::engine::Caller;
+use crate::engine::node::EventLog;
 use crate::engine::node::{Node, registry_auth};
-use crate::engine::standalone::{EventLog, StandaloneContainers};
+use crate::engine::standalone::StandaloneContainers;
 use archive_input::ArchiveInput;
 
 /// Number of progress messages buffered for the client. Further updates are dropped.

@@ -20,7 +20,7 @@ use shoal_proto::v1;
 
 use self::history::{FINE, History};
 pub(crate) use self::procfs::HostSample;
-pub(super) use self::procfs::{host_memory, process_traffic};
+pub(super) use self::procfs::{host_memory, process_interfaces, process_traffic};
 pub(crate) use self::rates::{add_service_usage, add_usage};
 pub(crate) use self::sample::{ContainerSample, Sample};
 use self::traffic::RecentCounters;

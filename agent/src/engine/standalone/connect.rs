@@ -48,6 +48,7 @@ impl StandaloneContainers {
             self.change(container, |record| copy_networks(record, &before));
             self.apply_network().await;
         }
+        self.emit_network_events("connect", &container.record(), Some(&before));
         rewired
     }
 
@@ -97,6 +98,7 @@ impl StandaloneContainers {
         }
         after.networks = self.release_attachments(standalone, &after).await?;
         self.change(standalone, |record| copy_networks(record, &after));
+        self.emit_network_events("disconnect", &record, Some(&after));
         // The container is disconnected even if this fails.
         if let Err(error) = self.rewire(standalone, &record).await {
             tracing::warn!(container.id = standalone.id, %error, "cannot update the container's routes; it may have no default route");

@@ -6,6 +6,7 @@ use shoal_core::lookup::LookupError;
 use shoal_proto::v1::Task;
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
+use crate::engine::node::Node;
 use crate::engine::task;
 
 /// The container that a name resolved to.
@@ -15,6 +16,14 @@ pub(crate) enum Target {
 }
 
 impl Target {
+    /// Returns the host PID of the container's init process, or 0 if it is not running.
+    pub(crate) fn pid(&self, node: &Node) -> u32 {
+        match self {
+            Self::Standalone(container) => container.state().pid,
+            Self::Task(task) => node.statuses.status(&task.id).map_or(0, |status| status.pid),
+        }
+    }
+
     pub(crate) fn id(&self) -> &str {
         match self {
             Self::Standalone(container) => &container.id,

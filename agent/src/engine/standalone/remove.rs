@@ -82,7 +82,7 @@ impl StandaloneContainers {
     }
 
     /// Removes an exited `--rm` container, unless it has been started again.
-    pub(super) async fn auto_remove(&self, standalone: &Arc<StandaloneContainer>) {
+    pub(crate) async fn auto_remove(&self, standalone: &Arc<StandaloneContainer>) {
         let should_remove = standalone.record().config.is_some_and(|config| config.auto_remove);
         if should_remove && let Err(error) = self.remove(standalone, false, true).await {
             tracing::warn!(container.id = standalone.id, %error, "cannot remove the container");

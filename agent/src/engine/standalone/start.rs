@@ -202,6 +202,7 @@ impl StandaloneContainers {
             record.restarting = true;
         });
         if is_attached {
+            self.emit_network_events("connect", &container.record(), None);
             // Apply the firewall rules before creating the interface, so that no packet bypasses
             // them.
             match attachments.is_empty() {
@@ -217,6 +218,7 @@ impl StandaloneContainers {
             if is_killed(container) {
                 return Err(StartError::Setup(killed().message));
             }
+            self.attach_pending(container).await?;
             match attach {
                 Some(input) => Ok(Some(node.runtime.attach_lossless(&container.id, input).await?)),
                 None => Ok(None),
@@ -267,6 +269,7 @@ impl StandaloneContainers {
         crate::engine::task::release_run(node, &container.id).await;
         let record = container.record();
         if record.attached || !record.address.is_empty() || !record.ports.is_empty() {
+            self.emit_network_events("disconnect", &record, None);
             self.change(container, |record| {
                 record.attached = false;
                 record.address.clear();

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
-use super::{cleanup, container, fencing, orphaned, startup, storage_reuse};
+use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse};
 use crate::engine::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::engine::node::{Node, port, shorten};
 
@@ -138,10 +138,12 @@ impl Worker {
     }
 
     fn save(&self) {
+        let before = self.node.statuses.status(&self.task.id).unwrap_or_default();
         // Without a saved status, a restarted agent would run the task again.
         if let Err(error) = self.node.statuses.save_status(&self.task.id, &self.status) {
             tracing::warn!(task.id = self.task.id, %error, "cannot save the task's status");
         }
+        events::emit_changes(&self.node, &self.task, &before, &self.status);
     }
 
     fn spec(&self) -> ContainerSpec {

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
+use shoal_docker::detach_keys::Detector;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalSize};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -32,8 +33,6 @@ const FORWARDED_SIGNALS: [(&str, i32); 8] = [
     ("SIGCONT", 18),
     ("SIGURG", 23),
 ];
-/// Docker's default detach sequence.
-const DETACH_KEYS: &str = "ctrl-p,ctrl-q";
 /// Signal number of SIGWINCH.
 const SIGWINCH: i32 = 28;
 /// How long to wait for the agent to acknowledge a detach.
@@ -96,58 +95,6 @@ impl SessionEnd {
                 ExitCode::from(u8::try_from(*code).unwrap_or(255))
             }
         }
-    }
-}
-
-/// Parses a detach sequence such as `ctrl-p,ctrl-q`, `a,b` or `ctrl-@`. An empty string selects the
-/// default.
-pub(super) fn keys(text: &str) -> Result<Vec<u8>, String> {
-    let text = if text.is_empty() { DETACH_KEYS } else { text };
-    let key = |key: &str| match key.as_bytes() {
-        [single] => Ok(*single),
-        _ => match key.to_ascii_lowercase().strip_prefix("ctrl-").map(str::as_bytes) {
-            Some([letter @ b'a'..=b'z']) => Ok(letter - b'a' + 1),
-            Some(b"@") => Ok(0),
-            Some(b"[") => Ok(27),
-            Some(b"\\") => Ok(28),
-            Some(b"]") => Ok(29),
-            Some(b"^") => Ok(30),
-            Some(b"_") => Ok(31),
-            _ => Err(format!(
-                "invalid key {key:?}: expected a letter, or ctrl- followed by one of a-z @ [ \\ \
-                 ] ^ _"
-            )),
-        },
-    };
-    text.split(',').map(key).collect()
-}
-
-/// Detects the detach sequence in keyboard input. A partial match is buffered until it completes or
-/// fails.
-struct Detach<'a> {
-    keys: &'a [u8],
-    matched: usize,
-}
-
-impl Detach<'_> {
-    /// Returns the bytes to forward and whether the detach sequence is complete.
-    fn filter(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
-        let mut passed = Vec::with_capacity(typed.len());
-        for &byte in typed {
-            if byte == self.keys[self.matched] {
-                self.matched += 1;
-                if self.matched == self.keys.len() {
-                    return (passed, true);
-                }
-                continue;
-            }
-            passed.extend_from_slice(&self.keys[..self.matched]);
-            self.matched = usize::from(byte == self.keys[0]);
-            if self.matched == 0 {
-                passed.push(byte);
-            }
-        }
-        (passed, false)
     }
 }
 
@@ -301,7 +248,7 @@ impl Session<'_> {
         }
         let (typed, mut keyboard) = mpsc::channel(4);
         read_input(typed);
-        let mut detach = Detach { keys: self.detach_keys, matched: 0 };
+        let mut detach = Detector::new(self.detach_keys);
         while let Some(bytes) = keyboard.recv().await.flatten() {
             let (passed, done) = if detachable { detach.filter(&bytes) } else { (bytes, false) };
             if !passed.is_empty() {
@@ -345,26 +292,4 @@ pub(super) fn check_terminal(stdin: bool, tty: bool) -> anyhow::Result<()> {
         bail!("the input device is not a terminal; omit -t");
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_docker_key_syntax() {
-        assert_eq!(keys("").unwrap(), [16, 17]);
-        assert_eq!(keys("ctrl-a,b,ctrl-@").unwrap(), [1, b'b', 0]);
-        assert!(keys("ctrl-1").is_err() && keys("ab").is_err());
-    }
-
-    #[test]
-    fn detects_detach_sequence_without_losing_input() {
-        let keys = [16, 17];
-        let mut detach = Detach { keys: &keys, matched: 0 };
-        assert_eq!(detach.filter(b"ab"), (b"ab".to_vec(), false));
-        assert_eq!(detach.filter(&[b'a', 16]), (b"a".to_vec(), false));
-        assert_eq!(detach.filter(b"b"), (vec![16, b'b'], false));
-        assert_eq!(detach.filter(&[16, 16, 17, b'x']), (vec![16], true));
-    }
 }

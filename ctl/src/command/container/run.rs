@@ -69,7 +69,7 @@ pub(crate) struct DetachKeys(Vec<u8>);
 
 impl DetachKeys {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        attach_stdio::keys(text).map(Self)
+        shoal_docker::detach_keys::parse(text).map(Self).map_err(|error| error.to_string())
     }
 
     pub(super) fn bytes(&self) -> &[u8] {

@@ -40,7 +40,7 @@ impl Execs {
                     OpError::Conflict(format!("cannot signal the exec process: {error}"))
                 })
             }
-            _ => Err(OpError::ExecNotFound(number)),
+            _ => Err(OpError::ExecNotFound(number.to_string())),
         }
     }
 }

@@ -9,9 +9,10 @@ use shoal_image::Image;
 use shoal_proto::v1::copy_from_container_response::Part as FromPart;
 use shoal_proto::v1::copy_to_container_request::Part as ToPart;
 use shoal_proto::v1::{
-    CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest, PathInfo, TarChunk,
+    CopyFromContainerRequest, CopyFromContainerResponse, CopyToContainerRequest, PathInfo,
+    StatContainerPathResponse, TarChunk,
 };
-use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, Rootfs};
+use shoal_runtime::{Archive, ArchiveError, ArchiveProcess, ContainerState, PathStat, Rootfs};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
 
@@ -150,6 +151,24 @@ pub(super) async fn export(node: &Node, target: &Target) -> Result<OpStream<TarC
     }))
 }
 
+pub(super) async fn stat(
+    node: &Node,
+    target: &Target,
+    path: String,
+) -> Result<StatContainerPathResponse, OpError> {
+    let (mut process, _guard) = start(node, target, &Archive::Stat(path.into())).await?;
+    let mut json = Vec::new();
+    if let Some(mut stdout) = process.output() {
+        // Incomplete output fails to parse.
+        let _ = stdout.read_to_end(&mut json).await;
+    }
+    process.wait().await?;
+    let PathStat { mode, size, modified: (seconds, nanos), link_target } =
+        serde_json::from_slice(&json).map_err(|error| OpError::Internal(error.to_string()))?;
+    let modified_at = Some(shoal_proto::Timestamp { seconds, nanos });
+    Ok(StatContainerPathResponse { mode, size_bytes: size, modified_at, link_target })
+}
+
 /// Streams a path from a container as a tar archive. Waits for the first entry, so that a missing
 /// path fails the call itself.
 pub(super) async fn copy_from(
@@ -240,6 +259,7 @@ pub(super) async fn copy_to(
     let archive = Archive::Unpack {
         path: header.path.into(),
         keep_owners: header.keep_owners,
+        owner: Some(header.owner).filter(|owner| !owner.is_empty()),
         must_be_dir: header.must_be_dir,
     };
     let (mut process, _guard) = start(api.node(), &target, &archive).await?;

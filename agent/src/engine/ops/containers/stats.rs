@@ -1,17 +1,21 @@
 //! Container resource usage, sampled once or every second.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+use rustix::time::{ClockId, clock_gettime};
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     ContainerStatsEntry, ContainerStatsRequest, ContainerStatsResponse, ContainerSummary,
+    GetContainerCountersResponse, IoCounters,
 };
 use shoal_runtime::Usage;
 
 use super::{ContainerOps, inspect};
-use crate::engine::ops::usage::{host_memory, process_traffic};
+use crate::engine::node::Node;
+use crate::engine::ops::usage::{host_memory, process_interfaces, process_traffic};
 use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::StandaloneContainers;
+use crate::engine::standalone::{StandaloneContainers, Target};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -84,15 +88,48 @@ fn entry(
         name: container.name,
         cpu_percent,
         memory_bytes: usage.memory,
-        memory_limit_bytes: match usage.memory_limit {
-            0 => host_memory().0,
-            limit => limit,
-        },
+        memory_limit_bytes: memory_limit(usage),
         received_bytes,
         sent_bytes,
         read_bytes: usage.devices.iter().map(|device| device.read).sum(),
         written_bytes: usage.devices.iter().map(|device| device.written).sum(),
         pids: usage.pids,
         ..ContainerStatsEntry::default()
+    }
+}
+
+fn memory_limit(usage: &Usage) -> u64 {
+    match usage.memory_limit {
+        0 => host_memory().0,
+        limit => limit,
+    }
+}
+
+/// Reads a container's raw counters. Blocks on file I/O.
+pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResponse {
+    let pid @ 1.. = target.pid(node) else { return GetContainerCountersResponse::default() };
+    let usage = node.runtime.usage(target.id());
+    let uptime = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+    let host_cpus = crate::host::cpus() as u32;
+    let io = |input_bytes, output_bytes| IoCounters { input_bytes, output_bytes };
+    let (interfaces, devices) = (process_interfaces(pid).into_iter(), usage.devices.iter());
+    GetContainerCountersResponse {
+        time: Some(timestamp(SystemTime::now())),
+        cpu_nanos: usage.cpu,
+        kernel_cpu_nanos: usage.cpu_system,
+        host_cpu_nanos: (uptime * host_cpus).as_nanos() as u64,
+        host_cpus,
+        periods: usage.periods,
+        throttled_periods: usage.throttled,
+        memory_bytes: usage.memory,
+        anonymous_bytes: usage.anonymous,
+        inactive_file_bytes: usage.cache,
+        memory_limit_bytes: memory_limit(&usage),
+        pids: usage.pids,
+        pids_limit: usage.pids_limit,
+        interfaces: interfaces
+            .map(|one| (one.name, io(one.received_bytes, one.sent_bytes)))
+            .collect(),
+        devices: devices.map(|one| (one.device.clone(), io(one.read, one.written))).collect(),
     }
 }

@@ -1,26 +1,28 @@
 //! Logs, attach and exec.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::attach_request::Part as AttachPart;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::exec_stream_request::Part as ExecPart;
 use shoal_proto::v1::{
-    AttachRequest, AttachResponse, ContainerLogsRequest, ExecStreamRequest, LogEntry, LogStream,
-    StartFailure, TerminalSize,
+    AttachRequest, AttachResponse, ContainerLogsRequest, ExecHeader, ExecStreamRequest, LogEntry,
+    LogStream, StartFailure, TerminalSize,
 };
 use shoal_runtime::{
-    ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecRequest, LogQuery,
-    LogReader, RuntimeError,
+    ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecProcess, ExecRequest,
+    LogQuery, LogReader, RuntimeError,
 };
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
 use crate::engine::container::dns_clients;
+use crate::engine::node::Node;
 use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::StandaloneContainers;
+use crate::engine::standalone::{StandaloneContainer, StandaloneContainers};
 
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,10 +46,11 @@ pub(super) async fn logs(
         }
     }
     let node = standalone.node().clone();
+    let until = request.until.as_ref().map(system_time);
     let query = LogQuery {
         tail: request.tail.and_then(|lines| usize::try_from(lines).ok()),
         since: request.since.as_ref().map(system_time),
-        until: request.until.as_ref().map(system_time),
+        until,
         until_now: !request.follow,
     };
     let id = target.id().to_owned();
@@ -67,7 +70,8 @@ pub(super) async fn logs(
     Ok(Box::pin(async_stream::stream! {
         loop {
             // Check before reading, so that output written just before the exit is not missed.
-            let finished = !request.follow || !runs();
+            let is_past = until.is_some_and(|until| until < SystemTime::now());
+            let finished = !request.follow || is_past || !runs();
             loop {
                 match reader.next_ready() {
                     Ok(Some(entry)) => yield Ok(LogEntry {
@@ -154,7 +158,7 @@ async fn send(
     std::future::pending::<()>().await;
 }
 
-fn size(size: TerminalSize) -> ConsoleInput {
+pub(super) fn size(size: TerminalSize) -> ConsoleInput {
     let number = |number: u32| u16::try_from(number).unwrap_or(u16::MAX);
     ConsoleInput::Resize { columns: number(size.columns), rows: number(size.rows) }
 }
@@ -168,8 +172,15 @@ pub(super) async fn attach(
         return Err(OpError::Invalid("the first attach message must be a header".to_owned()));
     };
     let target = api.target(&header.container)?;
-    if let Target::Standalone(container) = &target {
-        api.standalone.emit_event(container, "attach", &[]);
+    api.standalone.emit_target_event(&target, "attach", &[]);
+    let input = parts.filter_map(|part| match part.ok()?.part? {
+        AttachPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
+        AttachPart::CloseInput(_) => Some(ConsoleInput::Close),
+        AttachPart::Resize(new) => Some(size(new)),
+        AttachPart::Header(_) => None,
+    });
+    if let (Target::Standalone(container), true) = (&target, header.await_start) {
+        return Ok(attach_awaiting_start(&api.standalone, container, header.stdin, input).await);
     }
     let console = match (&target, header.start) {
         (Target::Standalone(container), true) => {
@@ -195,12 +206,6 @@ pub(super) async fn attach(
             attached?
         }
     };
-    let input = parts.filter_map(|part| match part.ok()?.part? {
-        AttachPart::Input(bytes) => Some(ConsoleInput::Data(bytes)),
-        AttachPart::CloseInput(_) => Some(ConsoleInput::Close),
-        AttachPart::Resize(new) => Some(size(new)),
-        AttachPart::Header(_) => None,
-    });
     let standalone = api.standalone.clone();
     let on_exit = move |_: i32| async move {
         if let Target::Standalone(container) = target {
@@ -210,25 +215,51 @@ pub(super) async fn attach(
     Ok(relay(None, reader, writer, input, on_exit))
 }
 
-pub(super) async fn exec(
-    api: &ContainerOps,
-    mut parts: OpStream<ExecStreamRequest>,
-) -> Result<OpStream<AttachResponse>, OpError> {
-    let first = parts.next().await.transpose()?.and_then(|first| first.part);
-    let Some(ExecPart::Header(header)) = first else {
-        return Err(OpError::Invalid("the first exec message must be a header".to_owned()));
+/// Attaches now if the container is running, and otherwise at its next start.
+async fn attach_awaiting_start(
+    standalone: &StandaloneContainers,
+    container: &Arc<StandaloneContainer>,
+    stdin: bool,
+    input: impl Stream<Item = ConsoleInput> + Send + 'static,
+) -> OpStream<AttachResponse> {
+    let exit = container.next_exit();
+    let console = standalone.attach_at_start(container, stdin);
+    let output = async move {
+        let (reader, writer) = console.await?;
+        let on_exit = |_: i32| async move {
+            exit.await;
+        };
+        Some(relay(None, reader, writer, input, on_exit))
     };
-    let target = api.target(&header.container)?;
-    if header.command.is_empty() {
+    if standalone.require_running(container).is_ok() {
+        return output.await.unwrap_or_else(|| Box::pin(tokio_stream::empty()));
+    }
+    Box::pin(async_stream::stream! {
+        let Some(mut output) = output.await else { return };
+        while let Some(response) = output.next().await {
+            yield response;
+        }
+    })
+}
+
+pub(super) fn check_exec(node: &Node, target: &Target, exec: &ExecHeader) -> Result<(), OpError> {
+    if exec.command.is_empty() {
         return Err(OpError::Invalid("no command to execute".to_owned()));
     }
-    if api.node().runtime.is_paused(target.id()) {
+    if node.runtime.is_paused(target.id()) {
         return Err(OpError::Paused);
     }
+    Ok(())
+}
+
+pub(super) async fn spawn_exec(
+    node: &Node,
+    container: &str,
+    header: ExecHeader,
+) -> Result<(ExecProcess, ConsoleReader, ConsoleWriter), OpError> {
     if header.privileged {
-        dns_clients::register_running(api.node(), target.id()).await?;
+        dns_clients::register_running(node, container).await?;
     }
-    let words = header.command.join(" ");
     let initial = header.size.unwrap_or_default();
     let number = |number: u32| u16::try_from(number).unwrap_or(0);
     let request = ExecRequest {
@@ -243,19 +274,31 @@ pub(super) async fn exec(
         mode: if header.detach { ExecMode::Detach } else { ExecMode::Attach },
         ..ExecRequest::default()
     };
-    let started = api.node().runtime.exec_attached(target.id(), request).await;
+    Ok(node.runtime.exec_attached(container, request).await?)
+}
+
+pub(super) async fn exec(
+    api: &ContainerOps,
+    mut parts: OpStream<ExecStreamRequest>,
+) -> Result<OpStream<AttachResponse>, OpError> {
+    let first = parts.next().await.transpose()?.and_then(|first| first.part);
+    let Some(ExecPart::Header(header)) = first else {
+        return Err(OpError::Invalid("the first exec message must be a header".to_owned()));
+    };
+    let target = api.target(&header.container)?;
+    check_exec(api.node(), &target, &header)?;
+    let words = header.command.join(" ");
+    let started = spawn_exec(api.node(), target.id(), header.clone()).await;
     let (process, reader, writer) = match started {
         Ok(started) => started,
-        Err(RuntimeError::Exec { code, message }) => {
+        Err(OpError::Runtime(RuntimeError::Exec { code, message })) => {
             let failure = Part::StartFailure(StartFailure { exit_code: code, message });
             return Ok(Box::pin(tokio_stream::iter([response(failure)])));
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
-    if let Target::Standalone(container) = &target {
-        for step in ["exec_create", "exec_start"] {
-            api.standalone.emit_event(container, &format!("{step}: {words}"), &[]);
-        }
+    for step in ["exec_create", "exec_start"] {
+        api.standalone.emit_target_event(&target, &format!("{step}: {words}"), &[]);
     }
     if header.detach {
         return Ok(Box::pin(tokio_stream::iter([Ok(AttachResponse { part: None })])));
@@ -272,9 +315,7 @@ pub(super) async fn exec(
     let standalone = api.standalone.clone();
     let on_exit = move |code: i32| async move {
         drop(entry);
-        if let Target::Standalone(container) = target {
-            standalone.emit_event(&container, "exec_die", &[("exitCode", code.to_string())]);
-        }
+        standalone.emit_target_event(&target, "exec_die", &[("exitCode", code.to_string())]);
     };
     Ok(relay(Some(first), reader, writer, input, on_exit))
 }

@@ -72,7 +72,7 @@ pub(crate) fn host_memory() -> (u64, u64) {
 }
 
 /// Returns the non-loopback interfaces in the network namespace of process `pid`.
-pub(super) fn process_interfaces(pid: u32) -> Vec<Interface> {
+pub(crate) fn process_interfaces(pid: u32) -> Vec<Interface> {
     parse_interfaces(&read_lossy(format!("/proc/{pid}/net/dev")))
 }
 

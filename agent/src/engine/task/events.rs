@@ -1,0 +1,33 @@
+//! Emits Docker's container events for tasks. Tools such as Traefik discover containers by them.
+
+use shoal_proto::v1::{Health, Task, TaskState, TaskStatus};
+
+use crate::engine::node::Node;
+
+/// Records an event of a task's container.
+pub(crate) fn emit_event(node: &Node, task: &Task, action: &str, more: &[(&str, String)]) {
+    let Some(spec) = task.spec.as_ref().and_then(|spec| spec.container.as_ref()) else { return };
+    let labels = super::labels(task, spec.labels.clone());
+    node.events.add_container(action, (&task.id, &super::name(task)), &spec.image, labels, more);
+}
+
+/// Records the events for a change of a task's status.
+pub(super) fn emit_changes(node: &Node, task: &Task, before: &TaskStatus, after: &TaskStatus) {
+    let has_exited = before.pid != 0 && after.pid == 0;
+    let became = |health| before.health() != health && after.health() == health;
+    for (action, occurred) in [
+        ("create", before.state() < TaskState::Starting && after.state() == TaskState::Starting),
+        ("start", before.pid == 0 && after.pid != 0),
+        ("health_status: healthy", became(Health::Healthy)),
+        ("health_status: unhealthy", became(Health::Unhealthy)),
+        ("oom", has_exited && after.oom_killed),
+    ] {
+        if occurred {
+            emit_event(node, task, action, &[]);
+        }
+    }
+    if has_exited {
+        let code = after.exit_code.unwrap_or_default();
+        emit_event(node, task, "die", &[("exitCode", code.to_string())]);
+    }
+}

@@ -1,0 +1,241 @@
+//! Docker's event documents and event filters.
+
+use std::collections::BTreeMap;
+
+use shoal_proto::spec::image_name;
+use shoal_proto::v1::HistoryEntry;
+
+use crate::filter::{Filter, FilterError, passes_filters};
+use crate::{Value, object};
+
+const KEYS: [&str; 16] = [
+    "type",
+    "event",
+    "container",
+    "volume",
+    "image",
+    "label",
+    "scope",
+    "service",
+    "task",
+    "stack",
+    "node",
+    "network",
+    "secret",
+    "config",
+    "by",
+    "from",
+];
+/// Event types that are local to a node.
+const LOCAL_TYPES: [&str; 3] = ["container", "volume", "image"];
+
+/// Parses an event filter.
+///
+/// # Errors
+/// Fails if `text` is not `KEY=VALUE` with a known key.
+pub fn parse_filter(text: &str) -> Result<Filter, FilterError> {
+    Filter::parse(text, &KEYS)
+}
+
+/// Returns whether the filters match only node-local events.
+pub fn is_all_local(filters: &[Filter]) -> bool {
+    let mut types = filters.iter().filter(|filter| filter.key == "type").peekable();
+    let is_local = |filter: &Filter| filter.value == "container";
+    let is_named = filters.iter().any(|filter| filter.key == "container");
+    is_named || types.peek().is_some() && types.all(is_local)
+}
+
+fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
+    let found = entry.attributes.iter().find(|attribute| attribute.name == name);
+    found.map_or("", |attribute| &attribute.value)
+}
+
+/// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
+pub fn scope(entry: &HistoryEntry) -> &'static str {
+    // Nodes report the driver of their own volumes. Other volume events come from the managers.
+    let is_record = entry.kind == "volume" && attribute(entry, "driver").is_empty();
+    let is_attachment = entry.kind == "network" && !attribute(entry, "container").is_empty();
+    if is_attachment || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
+        "local"
+    } else {
+        "swarm"
+    }
+}
+
+/// Returns whether `value` is the object's name, an image name without its tag, or an ID prefix.
+fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
+    let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
+    let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
+    entry.name == value
+        || entry.name.rsplit_once(':').is_some_and(is_tag)
+        || entry.id.starts_with(value)
+        || digits.starts_with(value)
+}
+
+/// Returns whether an event passes the filters.
+pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
+    let author = entry.author.clone().unwrap_or_default();
+    passes_filters(filters, |Filter { key, value }| {
+        let is_match = matches_name(entry, value);
+        match *key {
+            "type" => entry.kind == *value,
+            // `health_status` matches "health_status: healthy".
+            "event" => entry.action == *value || entry.action.split(':').next() == Some(value),
+            "scope" => scope(entry) == value,
+            "label" => {
+                let (name, value) = value.split_once('=').unwrap_or((value, ""));
+                let own = entry.attributes.iter().find(|own| own.name == name);
+                own.is_some_and(|own| value.is_empty() || own.value == value)
+            }
+            "image" => {
+                // Service images have a digest after the tag.
+                let of = attribute(entry, "image").split('@').next().unwrap_or_default();
+                (entry.kind == "image" && is_match)
+                    || image_name::with_default_tag(of) == image_name::with_default_tag(value)
+            }
+            "container" => entry.kind == "container" && is_match,
+            "by" => author.user == *value,
+            "from" => author.node == *value,
+            "stack" => {
+                let is_of = entry.name.strip_prefix(value.as_str());
+                (entry.kind == "stack" && is_match)
+                    || is_of.is_some_and(|rest| rest.starts_with('_'))
+            }
+            // Service and node filters also match the events of their tasks.
+            key => (entry.kind == key && is_match) || attribute(entry, key) == value,
+        }
+    })
+}
+
+/// Returns an event's name, author and other attributes.
+pub fn attributes(entry: &HistoryEntry) -> impl Iterator<Item = (&str, &String)> {
+    let author =
+        entry.author.iter().flat_map(|author| [("by", &author.user), ("from", &author.node)]);
+    let own = [("name", &entry.name)].into_iter().chain(author);
+    // A label must not replace the container's name.
+    let others = entry.attributes.iter().filter(|one| one.name != "name" || entry.name.is_empty());
+    own.filter(|(_, value)| !value.is_empty())
+        .chain(others.map(|one| (one.name.as_str(), &one.value)))
+}
+
+/// Converts an event to Docker's JSON shape.
+pub fn document(entry: &HistoryEntry) -> Value {
+    let time = entry.time.unwrap_or_default();
+    let HistoryEntry { kind, action, id, .. } = entry;
+    let attributes: BTreeMap<String, &String> =
+        attributes(entry).map(|(name, value)| (name.to_owned(), value)).collect();
+    let nanos = time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into());
+    // Docker duplicates some fields under legacy names for containers and images.
+    let is_old = matches!(kind.as_str(), "container" | "image");
+    let legacy = |value: &str| Value::from(if is_old { value } else { "" }).or_omitted();
+    object! {
+        "status": legacy(action),
+        "id": legacy(id),
+        "from": Value::from(match kind.as_str() {
+            "container" => attribute(entry, "image"),
+            _ => "",
+        })
+        .or_omitted(),
+        "Type": kind,
+        "Action": action,
+        "Actor": object! { "ID": id, "Attributes": attributes },
+        "scope": scope(entry),
+        "time": time.seconds,
+        "timeNano": nanos,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::{Author, HistoryAttribute};
+
+    use super::*;
+
+    #[test]
+    fn image_filter_matches_name_tag_or_id() {
+        let entry = HistoryEntry {
+            kind: "image".to_owned(),
+            action: "untag".to_owned(),
+            id: "sha256:5ca1ab1e".to_owned(),
+            name: "registry:5000/app:1".to_owned(),
+            ..HistoryEntry::default()
+        };
+        let shows = |text: &str| matches_filters(&[parse_filter(text).unwrap()], &entry);
+        for text in ["registry:5000/app", "registry:5000/app:1", "5ca1", "sha256:5ca1"] {
+            assert!(shows(&format!("image={text}")), "{text}");
+        }
+        assert!(shows("event=untag") && !shows("image=app") && !shows("image=registry:5000/app:2"));
+    }
+
+    #[test]
+    fn container_event_matches_name_image_and_labels() {
+        let attribute = |name: &str, value: &str| HistoryAttribute {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        };
+        let entry = HistoryEntry {
+            kind: "container".to_owned(),
+            action: "exec_start: sh".to_owned(),
+            id: "abc".to_owned(),
+            name: "web".to_owned(),
+            attributes: vec![attribute("image", "app"), attribute("team", "a")],
+            ..HistoryEntry::default()
+        };
+        let shows = |text: &str| matches_filters(&[parse_filter(text).unwrap()], &entry);
+        for text in [
+            "container=web",
+            "container=ab",
+            "image=app:latest",
+            "label=team",
+            "label=team=a",
+            "event=exec_start",
+            "scope=local",
+        ] {
+            assert!(shows(text), "{text}");
+        }
+        for text in ["container=we", "image=app:2", "label=team=b", "type=image", "volume=web"] {
+            assert!(!shows(text), "{text}");
+        }
+        let local = |texts: &[&str]| {
+            is_all_local(&texts.iter().map(|text| parse_filter(text).unwrap()).collect::<Vec<_>>())
+        };
+        assert!(local(&["type=container"]) && local(&["container=web", "event=die"]));
+        assert!(!local(&[]) && !local(&["type=container", "type=task"]) && !local(&["image=app"]));
+    }
+
+    #[test]
+    fn service_filter_matches_task_events() {
+        let attribute = |name: &str, value: &str| HistoryAttribute {
+            name: name.to_owned(),
+            value: value.to_owned(),
+        };
+        let entry = HistoryEntry {
+            kind: "task".to_owned(),
+            action: "health_status: healthy".to_owned(),
+            id: "abc".to_owned(),
+            name: "shop_web.1".to_owned(),
+            attributes: vec![attribute("service", "shop_web"), attribute("node", "w1")],
+            author: Some(Author { user: "root".to_owned(), node: "m1".to_owned() }),
+            ..HistoryEntry::default()
+        };
+        let shows = |text: &str| matches_filters(&[parse_filter(text).unwrap()], &entry);
+        for text in [
+            "type=task",
+            "event=health_status",
+            "service=shop_web",
+            "task=shop_web.1",
+            "task=ab",
+            "stack=shop",
+            "node=w1",
+            "by=root",
+            "from=m1",
+        ] {
+            assert!(shows(text), "{text}");
+        }
+        for text in
+            ["type=service", "event=die", "service=shop", "stack=sho", "node=m1", "network=ab"]
+        {
+            assert!(!shows(text), "{text}");
+        }
+    }
+}
