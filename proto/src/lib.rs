@@ -26,7 +26,7 @@ pub const MAX_HEADER_BYTES: u32 = 1 << 20;
 pub use api::error_info::StatusExt;
 pub use api::id::{
     AlertId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId,
-    ServiceId, StackId, TaskId, TokenId, VolumeId,
+    ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use protocol::{Feature, OLDEST_DATA_VERSION, PROTOCOL_VERSION, stable_hash};

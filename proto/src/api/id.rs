@@ -1,4 +1,5 @@
-//! IDs of cluster objects: 127 random bits, encoded as 25 base-36 characters as in Swarm.
+//! IDs of cluster objects: 25 base-36 characters, as in Swarm. Generated IDs have 99 random bits
+//! and use only hexadecimal digits, so that a container's ID is a prefix of its [`docker_id`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -40,6 +41,31 @@ fn parse(text: &str) -> Result<u128, IdError> {
     })
 }
 
+/// Folds random bits into the value of an ID whose digits are all hexadecimal, the first below 8.
+const fn with_hex_digits(bits: u128) -> u128 {
+    const SURPLUS_BITS: usize = 128 - 4 * ID_LENGTH;
+    let folded = ((bits & (u128::MAX >> 1)) >> SURPLUS_BITS) ^ (bits % (1 << SURPLUS_BITS));
+    let (mut value, mut position) = (0, ID_LENGTH);
+    while position > 0 {
+        position -= 1;
+        value = value * 36 + ((folded >> (4 * position)) & 0xf);
+    }
+    value
+}
+
+/// Returns the 64-digit form of a container ID that Docker's clients expect: the ID, repeated.
+#[must_use]
+pub fn docker_id(id: &str) -> String {
+    id.chars().cycle().take(64).collect()
+}
+
+/// Returns the container ID for a [`docker_id`] or a long prefix of it. Other text is unchanged.
+#[must_use]
+pub fn native_id(text: &str) -> &str {
+    let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    text.get(..ID_LENGTH).filter(|id| is_hex && docker_id(id).starts_with(text)).unwrap_or(text)
+}
+
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident)*) => {$(
         $(#[$doc])*
@@ -52,7 +78,7 @@ macro_rules! ids {
             /// get such an ID and receive commands meant for a missing container.
             #[must_use]
             pub const fn from_random(bits: u128) -> Self {
-                Self(bits & (u128::MAX >> 1))
+                Self(with_hex_digits(bits))
             }
 
             /// Creates an ID from its raw bits.
@@ -134,6 +160,17 @@ mod tests {
     #[test]
     fn random_ids_start_with_digit() {
         assert!(TaskId::from_random(u128::MAX).to_string().starts_with('7'));
+    }
+
+    #[test]
+    fn docker_id_extends_the_container_id() {
+        let id = TaskId::from_random(u128::MAX / 7).to_string();
+        let long = docker_id(&id);
+        assert!(long.len() == 64 && long.bytes().all(|byte| byte.is_ascii_hexdigit()), "{long}");
+        assert_eq!([native_id(&long), native_id(&long[..30]), native_id(&id)], [id.as_str(); 3]);
+        for other in [&id[..12], "web", format!("{id}f").as_str()] {
+            assert_eq!(native_id(other), other);
+        }
     }
 
     #[test]

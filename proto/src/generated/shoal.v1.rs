@@ -3149,6 +3149,16 @@ pub struct NetworkSpec {
     /// Attach containers directly to a LAN instead of the overlay.
     #[prost(message, optional, tag = "13")]
     pub lan: ::core::option::Option<LanSpec>,
+    /// ID of the node of a local network; see Containers.CreateNodeNetwork. Local networks of
+    /// different nodes may have the same name and subnet. Empty for a cluster network.
+    #[prost(string, tag = "110")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Driver options that a Docker API client sent. Informational only.
+    #[prost(btree_map = "string, string", tag = "111")]
+    pub docker_options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for NetworkSpec {
     const NAME: &'static str = "NetworkSpec";
@@ -19414,6 +19424,10 @@ pub struct ContainerConfig {
     pub unattached_stdout: bool,
     #[prost(bool, tag = "14")]
     pub unattached_stderr: bool,
+    /// JSON object with settings in the notation that a Docker API client used. Informational only:
+    /// Docker's inspect format repeats them.
+    #[prost(string, tag = "110")]
+    pub docker_settings: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerConfig {
     const NAME: &'static str = "ContainerConfig";
@@ -19489,6 +19503,94 @@ impl ::prost::Name for DisconnectNetworkRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.DisconnectNetworkRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNodeNetworksRequest {}
+impl ::prost::Name for ListNodeNetworksRequest {
+    const NAME: &'static str = "ListNodeNetworksRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListNodeNetworksRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListNodeNetworksRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListNodeNetworksResponse {
+    /// The networks. All but the cluster networks have `spec.node_id` set.
+    #[prost(message, repeated, tag = "1")]
+    pub networks: ::prost::alloc::vec::Vec<Network>,
+}
+impl ::prost::Name for ListNodeNetworksResponse {
+    const NAME: &'static str = "ListNodeNetworksResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListNodeNetworksResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListNodeNetworksResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateNodeNetworkRequest {
+    /// The network's settings. The server sets `node_id`.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<NetworkSpec>,
+}
+impl ::prost::Name for CreateNodeNetworkRequest {
+    const NAME: &'static str = "CreateNodeNetworkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateNodeNetworkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateNodeNetworkRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateNodeNetworkResponse {
+    /// ID of the new network.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateNodeNetworkResponse {
+    const NAME: &'static str = "CreateNodeNetworkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateNodeNetworkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateNodeNetworkResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeNetworkRequest {
+    /// Network name, ID or unique ID prefix.
+    #[prost(string, tag = "1")]
+    pub network: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveNodeNetworkRequest {
+    const NAME: &'static str = "RemoveNodeNetworkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveNodeNetworkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveNodeNetworkRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeNetworkResponse {}
+impl ::prost::Name for RemoveNodeNetworkResponse {
+    const NAME: &'static str = "RemoveNodeNetworkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveNodeNetworkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveNodeNetworkResponse".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -19575,6 +19677,9 @@ pub struct ContainerResponse {
     pub id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the container to start was already running, or the container to stop was not.
+    #[prost(bool, tag = "110")]
+    pub unchanged: bool,
 }
 impl ::prost::Name for ContainerResponse {
     const NAME: &'static str = "ContainerResponse";
@@ -19812,6 +19917,12 @@ pub struct ContainerSummary {
     /// Name of the node. Set only by ListContainers.
     #[prost(string, tag = "16")]
     pub node_name: ::prost::alloc::string::String,
+    /// The container's interface on each of its networks.
+    #[prost(message, repeated, tag = "110")]
+    pub endpoints: ::prost::alloc::vec::Vec<ContainerNetworkInfo>,
+    /// See ContainerSpec.network_mode.
+    #[prost(string, tag = "111")]
+    pub network_mode: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerSummary {
     const NAME: &'static str = "ContainerSummary";
@@ -22087,8 +22198,7 @@ pub mod containers_client {
                 .insert(GrpcMethod::new("shoal.v1.Containers", "ContainerStats"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns a built-in node-local network ("bridge", "host" or "none") and the containers running
-        /// on it.
+        /// Returns one of the networks of ListNodeNetworks and the node's containers running on it.
         pub async fn get_node_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
@@ -22111,6 +22221,81 @@ pub mod containers_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Containers", "GetNodeNetwork"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists "bridge", "host", "none", the node's local networks and the cluster networks that it uses.
+        pub async fn list_node_networks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNodeNetworksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeNetworksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/ListNodeNetworks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "ListNodeNetworks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a local network, which only this node's standalone containers can join.
+        pub async fn create_node_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateNodeNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNodeNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/CreateNodeNetwork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "CreateNodeNetwork"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a local network. Fails if a container is running on it.
+        pub async fn remove_node_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveNodeNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Containers/RemoveNodeNetwork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Containers", "RemoveNodeNetwork"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams events for the node's containers, volumes and images.
@@ -22602,13 +22787,36 @@ pub mod containers_server {
             tonic::Response<Self::ContainerStatsStream>,
             tonic::Status,
         >;
-        /// Returns a built-in node-local network ("bridge", "host" or "none") and the containers running
-        /// on it.
+        /// Returns one of the networks of ListNodeNetworks and the node's containers running on it.
         async fn get_node_network(
             &self,
             request: tonic::Request<super::GetNetworkRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetNetworkResponse>,
+            tonic::Status,
+        >;
+        /// Lists "bridge", "host", "none", the node's local networks and the cluster networks that it uses.
+        async fn list_node_networks(
+            &self,
+            request: tonic::Request<super::ListNodeNetworksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodeNetworksResponse>,
+            tonic::Status,
+        >;
+        /// Creates a local network, which only this node's standalone containers can join.
+        async fn create_node_network(
+            &self,
+            request: tonic::Request<super::CreateNodeNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateNodeNetworkResponse>,
+            tonic::Status,
+        >;
+        /// Removes a local network. Fails if a container is running on it.
+        async fn remove_node_network(
+            &self,
+            request: tonic::Request<super::RemoveNodeNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveNodeNetworkResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the WatchNode method.
@@ -24128,6 +24336,143 @@ pub mod containers_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetNodeNetworkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/ListNodeNetworks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListNodeNetworksSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::ListNodeNetworksRequest>
+                    for ListNodeNetworksSvc<T> {
+                        type Response = super::ListNodeNetworksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListNodeNetworksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::list_node_networks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListNodeNetworksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/CreateNodeNetwork" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateNodeNetworkSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::CreateNodeNetworkRequest>
+                    for CreateNodeNetworkSvc<T> {
+                        type Response = super::CreateNodeNetworkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateNodeNetworkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::create_node_network(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateNodeNetworkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Containers/RemoveNodeNetwork" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveNodeNetworkSvc<T: Containers>(pub Arc<T>);
+                    impl<
+                        T: Containers,
+                    > tonic::server::UnaryService<super::RemoveNodeNetworkRequest>
+                    for RemoveNodeNetworkSvc<T> {
+                        type Response = super::RemoveNodeNetworkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveNodeNetworkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Containers>::remove_node_network(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveNodeNetworkSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -29170,6 +29515,66 @@ impl ::prost::Name for SetContainerNetworksResponse {
         "/shoal.v1.SetContainerNetworksResponse".into()
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateLocalNetworkRequest {
+    /// The network's settings. The manager sets `node_id`.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<NetworkSpec>,
+}
+impl ::prost::Name for CreateLocalNetworkRequest {
+    const NAME: &'static str = "CreateLocalNetworkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateLocalNetworkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateLocalNetworkRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLocalNetworkResponse {
+    /// ID of the new network.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateLocalNetworkResponse {
+    const NAME: &'static str = "CreateLocalNetworkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateLocalNetworkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateLocalNetworkResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveLocalNetworkRequest {
+    /// Full ID of the network.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveLocalNetworkRequest {
+    const NAME: &'static str = "RemoveLocalNetworkRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveLocalNetworkRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveLocalNetworkRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveLocalNetworkResponse {}
+impl ::prost::Name for RemoveLocalNetworkResponse {
+    const NAME: &'static str = "RemoveLocalNetworkResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveLocalNetworkResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveLocalNetworkResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindBlobRequest {
     #[prost(string, tag = "1")]
@@ -29590,6 +29995,56 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetContainerNetworks"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a local network of this node.
+        pub async fn create_local_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateLocalNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLocalNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/CreateLocalNetwork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "CreateLocalNetwork"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a local network of this node and detaches its containers.
+        pub async fn remove_local_network(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveLocalNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveLocalNetworkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/RemoveLocalNetwork",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "RemoveLocalNetwork"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
         /// source until it ends its search.
         pub async fn find_blob(
@@ -29759,6 +30214,22 @@ pub mod dispatcher_server {
             request: tonic::Request<super::SetContainerNetworksRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetContainerNetworksResponse>,
+            tonic::Status,
+        >;
+        /// Creates a local network of this node.
+        async fn create_local_network(
+            &self,
+            request: tonic::Request<super::CreateLocalNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLocalNetworkResponse>,
+            tonic::Status,
+        >;
+        /// Removes a local network of this node and detaches its containers.
+        async fn remove_local_network(
+            &self,
+            request: tonic::Request<super::RemoveLocalNetworkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveLocalNetworkResponse>,
             tonic::Status,
         >;
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
@@ -30005,6 +30476,98 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetContainerNetworksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/CreateLocalNetwork" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateLocalNetworkSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::CreateLocalNetworkRequest>
+                    for CreateLocalNetworkSvc<T> {
+                        type Response = super::CreateLocalNetworkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateLocalNetworkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::create_local_network(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateLocalNetworkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/RemoveLocalNetwork" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveLocalNetworkSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::RemoveLocalNetworkRequest>
+                    for RemoveLocalNetworkSvc<T> {
+                        type Response = super::RemoveLocalNetworkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveLocalNetworkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::remove_local_network(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveLocalNetworkSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

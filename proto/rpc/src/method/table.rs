@@ -93,6 +93,9 @@ const CONTAINERS: &[Method] = &[
     rpc("TopContainer", Operator, Container(Single)).deployer().audit(Audit::Never),
     rpc("ContainerStats", Operator, FanOut).viewer(),
     rpc("GetNodeNetwork", Operator, Node).viewer(),
+    rpc("ListNodeNetworks", Operator, Node).viewer(),
+    rpc("CreateNodeNetwork", Operator, Node),
+    rpc("RemoveNodeNetwork", Operator, Node),
     rpc("WatchNode", Operator, Node).viewer(),
     // The response has one path per changed file.
     rpc("DiffContainer", Operator, Container(Single))
@@ -167,6 +170,8 @@ const DISPATCHER: &[Method] = &[
     rpc("Session", Permission::Node, Manager).max_fields(200_000, 6),
     rpc("PublishLogs", Permission::Node, Manager).raw_bytes(),
     rpc("SetContainerNetworks", Permission::Node, Manager),
+    rpc("CreateLocalNetwork", Permission::Node, Manager),
+    rpc("RemoveLocalNetwork", Permission::Node, Manager),
     rpc("FindBlob", Permission::Node, Manager),
     rpc("EndSearch", Permission::Node, Manager),
     // These two requests can list thousands of images.
