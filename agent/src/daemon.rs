@@ -37,7 +37,7 @@ use crate::engine::build::CommandRunner;
 use crate::engine::node::{
     DockerSockets, HealthResults, IngressDrain, Lease, LogShipper, Node, NodeNetwork, Payloads,
     PeerAddresses, Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy,
-    Volumes, WritableDirStore, disk,
+    Volumes, WritableDirStore, disk, network_paths,
 };
 use crate::engine::ops::usage::UsageMonitor;
 use crate::engine::standalone::StandaloneContainers;
@@ -113,7 +113,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
     let usage = UsageMonitor::open(standalone.clone());
-    let stats = StatsApi(usage.clone());
+    let stats = StatsApi { usage: usage.clone(), node: node.clone() };
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock, stats };
     let handlers = apis.into_handlers().await;
     let router = Router::new(
@@ -324,6 +324,7 @@ async fn run_member(
         () = keeper.run() => {}
         () = disk::watch(node, role) => {}
         () = disk::evict_images(node) => {}
+        () = network_paths::monitor(node) => {}
         () = node.peer_addresses.run() => {}
         () = role.wait_for_failure() => {}
     }
@@ -485,6 +486,7 @@ async fn open_node(
         name: config.name.clone().unwrap_or_else(host::name),
         advertised,
         peer_addresses,
+        peers: watch::Sender::default(),
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         runtime,

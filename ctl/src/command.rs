@@ -7,6 +7,7 @@ pub(crate) mod container;
 mod context;
 mod dashboard;
 mod dial_stdio;
+mod docker_env;
 mod events;
 mod image;
 mod info;
@@ -110,6 +111,8 @@ enum Command {
     Info(inspect::FormatArgs),
     /// Show cluster health and active alerts; exit with 1 if there are any
     Status(status::Status),
+    /// Print the environment variables that point Docker clients at Shoal
+    DockerEnv(docker_env::DockerEnv),
     /// Manage where alerts are sent
     #[command(subcommand)]
     Notify(notify::Command),
@@ -257,6 +260,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match &cli.command {
         Command::Version(args) => return info::version(&cli.connection, args).await,
         Command::Context(command) => return context::run(command, &cli.connection),
+        Command::DockerEnv(args) => return args.run(&cli.connection).map(|()| ExitCode::SUCCESS),
         Command::DialStdio(args) => return args.run().await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
         Command::Complete(args) => {
@@ -307,6 +311,7 @@ async fn dispatch(
         Command::Version(_)
         | Command::Context(_)
         | Command::DialStdio(_)
+        | Command::DockerEnv(_)
         | Command::Completion(_)
         | Command::Complete(_)
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),

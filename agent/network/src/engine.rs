@@ -300,6 +300,9 @@ impl Engine {
         drop(proxy);
         applied.host.conflicting_ports =
             self.report_conflicts(&reachable, &ports, &applied.forwarded_ports);
+        applied.host.private_addr = valid.overlay.as_ref().and_then(|overlay| {
+            link::address_behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
+        });
         applied.host.reserved = sysctl::reserved_ports();
         applied.host.first_local_port = sysctl::first_local_port();
         let lacks_port = !ports.is_empty() || applied.host.dns.values().any(Option::is_none);
@@ -310,8 +313,8 @@ impl Engine {
         applied.host.stale_endpoints = history.stale_endpoints(&valid);
         applied.history.set(history);
         let mut views = FirewallModel::all(&reachable, &marks, &applied.host);
-        // A node without networks needs no overlay.
-        let others = valid.overlay.as_ref().filter(|_| !desired.networks.is_empty());
+        // A node without networks has an overlay too, so that its paths can be checked.
+        let others = valid.overlay.as_ref();
         let Shared { netlink, names, .. } = &*self.shared;
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
@@ -331,7 +334,10 @@ impl Engine {
             views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
         self.shared.flows.update(Destinations::new(&reachable, &views));
         self.shared.flows.flush_reassigned().await;
-        let peers = others.map(|others| others.peers.clone()).unwrap_or_default();
+        let peers = others
+            .filter(|_| !desired.networks.is_empty())
+            .map(|others| others.peers.clone())
+            .unwrap_or_default();
         let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
         self.shared.peers.send_if_modified(changed);
         drop(applied);

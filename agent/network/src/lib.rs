@@ -16,6 +16,7 @@ mod overlay;
 mod proxy;
 
 pub use endpoint::antispoof::LoadClassifier;
+pub use engine::reachability::check::{PathReport, PathReports, PathState};
 pub use engine::{
     ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, PortConflict,
 };

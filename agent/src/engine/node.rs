@@ -11,6 +11,7 @@ mod lease;
 mod log_shipper;
 mod manual_restarts;
 mod network;
+pub(crate) mod network_paths;
 mod peer_addresses;
 mod ports;
 pub(crate) mod registry_auth;
@@ -33,7 +34,7 @@ use shoal_ingress::Ingress;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
-    GenericResource, LogDriver, NodeWarnings, Task, Ulimit, UnschedulableReason, VolumeStep,
+    GenericResource, LogDriver, NodeWarnings, Peer, Task, Ulimit, UnschedulableReason, VolumeStep,
 };
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
@@ -72,6 +73,8 @@ pub(crate) struct Shared {
     /// The advertised address, as `HOST:PORT`.
     pub(crate) advertised: watch::Receiver<String>,
     pub(crate) peer_addresses: PeerAddresses,
+    /// The cluster's nodes by ID, including this node.
+    pub(crate) peers: watch::Sender<BTreeMap<String, Peer>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     pub(crate) runtime: Runtime,

@@ -155,6 +155,9 @@ impl Tasks {
             tracing::error!("{message}");
         }
         self.node.network_error.send_replace(network_error);
+        if *self.node.peers.borrow() != *self.assigned.peers() {
+            self.node.peers.send_replace(self.assigned.peers().clone());
+        }
         if let Some(config) = self.assigned.ingress_config() {
             self.node.ingress.apply(config).await;
         }

@@ -50,7 +50,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Image Commands",
         &["history", "import", "load", "login", "logout", "pull", "push", "rmi", "save", "tag"],
     ),
-    ("Other Commands", &["completion", "events", "help", "info", "version"]),
+    ("Other Commands", &["completion", "docker-env", "events", "help", "info", "version"]),
 ];
 
 /// Replaces the flat command list in the help of `root` with one list per heading.

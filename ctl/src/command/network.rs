@@ -1,5 +1,6 @@
 //! Implements the `ctl network` subcommands.
 
+mod check;
 mod ls;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -28,6 +29,8 @@ use crate::ui::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Test the overlay network between nodes; exit with 1 if a path is broken
+    Check(check::Check),
     /// Create a network that spans all nodes
     Create(Create),
     /// List networks
@@ -251,6 +254,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             let created = client.control.create_network(request).await?.into_inner();
             output::line(created.network.unwrap_or_default().id)?;
         }
+        Command::Check(args) => return check::run(client, args).await,
         Command::Ls(args) => ls::ls(client, &args).await?,
         Command::Inspect(args) => return args.named.run(client, inspect::Kind::Network).await,
         Command::Connect(connect) => {

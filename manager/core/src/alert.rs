@@ -76,7 +76,7 @@ impl Evaluator {
                         changes.update(context, alert);
                     }
                 }
-                None if now >= since + conditions::grace_period(alert.condition) => {
+                None if now >= since + conditions::grace_period(store, alert.condition) => {
                     alert.id = AlertId::from_random(context.bits());
                     alert.meta.created_at = context.stamp();
                     notifications.push(outbox::raised(&alert));

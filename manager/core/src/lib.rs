@@ -18,6 +18,7 @@ pub mod ingress;
 pub mod lookup;
 mod name;
 pub mod network;
+pub mod network_path;
 pub mod node;
 pub mod orchestrator;
 pub mod placement;

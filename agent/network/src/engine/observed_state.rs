@@ -39,14 +39,15 @@ impl Engine {
         self.update_observed(|host| host.path_mtus = path_mtus).await;
     }
 
-    /// Returns the overlay paths to other nodes, or `None` if there is no overlay or the advertised
-    /// address is not on a local interface.
+    /// Returns the overlay paths to other nodes, or `None` if there is no overlay.
     pub(crate) async fn overlay_paths(&self) -> Option<OverlayPaths> {
-        let (local_addr, marks) = self.shared.applied.lock().await.overlay.peer_marks()?;
-        link::device_of(local_addr).ok()??;
+        let applied = self.shared.applied.lock().await;
+        let (local_addr, marks) = applied.overlay.peer_marks()?;
+        let private_addr = applied.host.private_addr;
+        drop(applied);
         let device = link::index(&self.shared.names.overlay()).ok()?;
         Some(OverlayPaths {
-            local_addr,
+            local_addr: private_addr.unwrap_or(local_addr),
             device,
             marks,
             mtu: self.overlay_mtu(local_addr).await.ok()?,

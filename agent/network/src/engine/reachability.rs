@@ -5,6 +5,7 @@
 //! no new connections, and existing ones are reset rather than left to TCP's 15-minute timeout (RFC
 //! 1122, section 4.2.3.5).
 
+pub(crate) mod check;
 mod offload;
 pub(crate) mod path_mtu;
 mod ping;

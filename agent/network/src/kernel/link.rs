@@ -154,6 +154,15 @@ pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkErro
     Ok(own.next().map(|one| one.interface_name))
 }
 
+/// Returns the source address for packets to `peer`, if `advertised` is not a local address.
+pub(crate) fn address_behind_nat(advertised: Ipv4Addr, peer: Ipv4Addr) -> Option<Ipv4Addr> {
+    // Connecting a UDP socket looks up the route and sends nothing.
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((peer, 1)).ok()?;
+    let IpAddr::V4(source) = socket.local_addr().ok()?.ip() else { return None };
+    (source != advertised && device_of(advertised).ok()?.is_none()).then_some(source)
+}
+
 pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.code.map(|code| -code.get()),

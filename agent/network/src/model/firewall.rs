@@ -71,6 +71,8 @@ pub(crate) struct HostState {
     /// Ports that the proxy has open without backends. `0.0.0.0` and `::` each cover one address
     /// family.
     pub(crate) idle_ports: BTreeSet<HostPort>,
+    /// The host's own address, if its advertised address belongs to a NAT gateway.
+    pub(crate) private_addr: Option<Ipv4Addr>,
     /// Ports reserved for the host's own services.
     pub(crate) reserved: Vec<RangeInclusive<u16>>,
     /// Start of the host's ephemeral port range.
@@ -133,6 +135,8 @@ pub(crate) enum Frontend {
 pub(crate) struct OverlayPeers {
     /// This node's advertised address.
     pub(crate) local_addr: Ipv4Addr,
+    /// Behind NAT, the local address that answers overlay probes for the advertised address.
+    pub(crate) private_addr: Option<Ipv4Addr>,
     /// Address and conntrack mark of each peer.
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Node address for each remote container address.
@@ -240,6 +244,7 @@ impl FirewallModel {
             };
             OverlayPeers {
                 local_addr: overlay.local_addr,
+                private_addr: host.private_addr,
                 marks: marks.iter().collect(),
                 container_nodes: overlay.routes.iter().filter_map(home).collect(),
                 stale_endpoints: host

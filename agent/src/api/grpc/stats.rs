@@ -6,29 +6,41 @@ use shoal_proto::v1::stats_server::Stats;
 use tonic::{Request, Response};
 
 use super::{Reply, reply};
+use crate::engine::node::{Node, network_paths};
 use crate::engine::ops::usage::UsageMonitor;
 
 /// The `Stats` gRPC service.
-pub(crate) struct StatsApi(pub(crate) UsageMonitor);
+pub(crate) struct StatsApi {
+    pub(crate) usage: UsageMonitor,
+    pub(crate) node: Node,
+}
 
 #[tonic::async_trait]
 impl Stats for StatsApi {
     async fn get_usage(&self, _: Request<v1::GetUsageRequest>) -> Reply<v1::GetUsageResponse> {
-        reply(self.0.current().await)
+        reply(self.usage.current().await)
     }
 
     async fn get_usage_history(
         &self,
         request: Request<v1::GetUsageHistoryRequest>,
     ) -> Reply<v1::GetUsageHistoryResponse> {
-        reply(self.0.history(request.get_ref()))
+        reply(self.usage.history(request.get_ref()))
+    }
+
+    async fn check_network(
+        &self,
+        request: Request<v1::CheckNetworkRequest>,
+    ) -> Reply<v1::CheckNetworkResponse> {
+        let paths = network_paths::check(&self.node, &request.get_ref().node).await;
+        Ok(Response::new(v1::CheckNetworkResponse { paths, node_errors: Vec::new() }))
     }
 
     async fn get_route_traffic(
         &self,
         _: Request<v1::GetRouteTrafficRequest>,
     ) -> Reply<v1::GetRouteTrafficResponse> {
-        let routes = self.0.route_traffic().await;
+        let routes = self.usage.route_traffic().await;
         Ok(Response::new(v1::GetRouteTrafficResponse { routes, node_errors: Vec::new() }))
     }
 }

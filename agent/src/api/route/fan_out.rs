@@ -5,6 +5,7 @@
 
 mod container_stats;
 mod listing;
+mod network_check;
 mod selection;
 mod usage;
 
@@ -83,6 +84,7 @@ impl FanOut {
             "GetUsage" => unary(&call.usage(decode(&message)?).await?),
             "GetUsageHistory" => unary(&call.usage_history(decode(&message)?).await?),
             "GetRouteTraffic" => unary(&call.route_traffic(decode(&message)?).await?),
+            "CheckNetwork" => unary(&call.check_network(decode(&message)?).await?),
             "ContainerStats" => call.container_stats(decode(&message)?).await?,
             _ => return Err(Status::unimplemented(format!("{method} has no merge function"))),
         }))

@@ -72,6 +72,10 @@ impl Assigned {
         self.peers.values().map(|peer| peer.address.as_str())
     }
 
+    pub(crate) fn peers(&self) -> &BTreeMap<String, Peer> {
+        &self.peers
+    }
+
     pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };

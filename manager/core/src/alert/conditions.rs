@@ -9,15 +9,17 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
     self, BackupFailed, CertificateFailed, CrashLoop, DeployFailed, DiskNearlyFull, IngressFailed,
-    JobFailed, LogShippingFailed, ManagerUnreachable, NodeDown, OomKill, QuorumLost,
-    ServiceUnhealthy, ServiceUnschedulable,
+    JobFailed, LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown, OomKill,
+    QuorumLost, ServiceUnhealthy, ServiceUnschedulable,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeState, UpdateState};
 use shoal_proto::{AlertId, Timestamp};
 
 use super::{ProblemKey, key};
 use crate::dispatch::status_validation::truncate;
+use crate::network_path;
 use crate::orchestrator::diagnosis::diagnose;
+use crate::settings::Settings;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store, Volume};
 use crate::volume_operation::backup::has_policy;
 
@@ -29,16 +31,18 @@ const PAST_FAILURE_PERIOD: Duration = Duration::from_secs(3600);
 fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
-        | IngressFailed => AlertSeverity::Critical,
+        | IngressFailed | NetworkPathBroken => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
 
 /// Returns how long a problem must last before it raises an alert.
-pub(super) fn grace_period(condition: AlertCondition) -> Duration {
+pub(super) fn grace_period(store: &Store, condition: AlertCondition) -> Duration {
     Duration::from_secs(match condition {
         ServiceUnschedulable | IngressFailed => 10,
         ManagerUnreachable | LogShippingFailed => 30,
+        // A host that has failed is marked down first.
+        NetworkPathBroken => Settings::from_store(store).node_down_after.as_secs() + 10,
         _ => 0,
     })
 }
@@ -52,6 +56,7 @@ pub(super) fn scan(
 ) -> BTreeMap<ProblemKey, Alert> {
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
     store.nodes().for_each(|node| scan.node(node, unreachable));
+    scan.network_paths();
     for service in store.services().filter(|service| !service.removing) {
         scan.tasks(service);
         scan.update(service);
@@ -158,6 +163,21 @@ impl Scan<'_> {
         if !warnings.ingress.is_empty() {
             let text = format!("cannot serve HTTP routes: {}", warnings.ingress);
             self.report(IngressFailed, subject(), &text, "Run `ctl ingress ls`.");
+        }
+    }
+
+    fn network_paths(&mut self) {
+        let store = self.store;
+        for (id, paths) in network_path::broken(store) {
+            let Some(node) = store.node(id) else { continue };
+            let peers = Vec::from_iter(paths.peers).join(", ");
+            let text = format!("cannot exchange container traffic with {peers}");
+            let step = format!(
+                "Open UDP port {} between these nodes, then run `ctl network check {}`.",
+                paths.udp_port,
+                node.shell_safe_name()
+            );
+            self.report(NetworkPathBroken, subject("node", id, &node.spec.name), &text, &step);
         }
     }
 

@@ -132,6 +132,22 @@ fn node_problems_wait_for_their_grace_period_and_outlast_an_outage() {
 }
 
 #[test]
+fn isolated_node_raises_one_path_alert_unless_it_is_down() {
+    let mut fixture = Fixture::new();
+    for (number, targets) in [(1, vec![2]), (2, vec![1, 3]), (3, vec![2])] {
+        let mut source = node(number);
+        source.status.warnings.get_or_insert_default().unreachable_node_ids =
+            targets.into_iter().map(|target| node(target).id.to_string()).collect();
+        fixture.cluster.put(source);
+    }
+    assert_eq!(fixture.after(0), NONE);
+    assert_eq!(fixture.after(13), ["network_path_broken"]);
+    assert_eq!(fixture.cluster.store.alerts().next().unwrap().subject.name, node(2).spec.name);
+    fixture.set_node(2, NodeState::Down);
+    assert_eq!(fixture.after(1), ["node_down"]);
+}
+
+#[test]
 fn slow_crash_loop_lasts_until_a_task_is_stable() {
     let (mut fixture, web) = (Fixture::new(), service(1, "web", 1));
     for number in 1..=3 {

@@ -13,6 +13,7 @@ use crate::clock_random::Context;
 use crate::dispatch::status_validation::{
     MAX_NAME_LEN, MAX_TEXT_LEN, ObservedError, check_description, truncate,
 };
+use crate::network_path::MAX_PROBED_PEERS;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Observation, Store};
 
@@ -107,6 +108,13 @@ pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>
         disk: truncate(&warnings.disk, MAX_TEXT_LEN),
         ingress: truncate(&warnings.ingress, MAX_TEXT_LEN),
         log_shipping: truncate(&warnings.log_shipping, MAX_TEXT_LEN),
+        unreachable_node_ids: warnings
+            .unreachable_node_ids
+            .iter()
+            .take(MAX_PROBED_PEERS)
+            .map(|id| truncate(id, MAX_NAME_LEN))
+            .collect(),
+        overlay_port: warnings.overlay_port,
     });
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))

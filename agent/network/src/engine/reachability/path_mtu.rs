@@ -42,7 +42,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The overlay paths to other nodes.
 #[derive(Debug)]
 pub(crate) struct OverlayPaths {
-    /// This node's address.
+    /// This node's address on its own interface.
     pub(crate) local_addr: Ipv4Addr,
     /// Index of the VXLAN interface.
     pub(crate) device: u32,
@@ -101,24 +101,30 @@ async fn probe_mtus(
 ) -> BTreeSet<Ipv4Addr> {
     path_mtus.retain(|node, _| paths.marks.contains_key(node));
     let reachable = ping(&paths.marks, MIN_PROBE_SIZE).await;
-    let mut left: BTreeMap<Ipv4Addr, u32> = paths
-        .marks
-        .iter()
-        .filter(|(node, _)| reachable.contains(node))
-        .map(|(n, m)| (*n, *m))
-        .collect();
-    for size in
-        [paths.mtu].into_iter().chain(FALLBACK_SIZES.into_iter().filter(|size| *size < paths.mtu))
-    {
-        for node in ping(&left, size).await {
-            left.remove(&node);
-            match size == paths.mtu {
-                true => path_mtus.remove(&node),
-                false => path_mtus.insert(node, size),
-            };
-        }
+    let mut marks = paths.marks.clone();
+    marks.retain(|node, _| reachable.contains(node));
+    for (node, size) in largest_sizes(marks, paths.mtu).await {
+        match size == paths.mtu {
+            true => path_mtus.remove(&node),
+            false => path_mtus.insert(node, size),
+        };
     }
     reachable
+}
+
+/// Returns the largest packet size up to `mtu` that each peer in `marks` replies to.
+pub(super) async fn largest_sizes(
+    mut marks: BTreeMap<Ipv4Addr, u32>,
+    mtu: u32,
+) -> BTreeMap<Ipv4Addr, u32> {
+    let mut sizes = BTreeMap::new();
+    for size in [mtu].into_iter().chain(FALLBACK_SIZES.into_iter().filter(|size| *size < mtu)) {
+        for node in ping(&marks, size).await {
+            marks.remove(&node);
+            sizes.insert(node, size);
+        }
+    }
+    sizes
 }
 
 /// Tries disabling checksum offload if TCP fails only over the overlay. Returns whether it was
@@ -159,7 +165,7 @@ async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>
 }
 
 /// Returns the peers that accept or refuse a TCP connection to the agent port.
-async fn connected(
+pub(super) async fn connected(
     paths: &OverlayPaths,
     nodes: &BTreeMap<Ipv4Addr, Peer>,
     via_overlay: bool,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt,
@@ -18,6 +18,8 @@ const REQUEST: u8 = 8;
 const REPLY: u8 = 0;
 /// Combined size of the IPv4 and ICMP headers in bytes.
 const HEADERS: usize = 28;
+/// Limit of the receive queue, which must hold a full-size reply from each of 5,000 peers.
+const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 
 /// Settings for an ICMP echo probe.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +42,28 @@ impl Echo {
         self,
         hosts: &BTreeMap<Ipv4Addr, u32>,
     ) -> io::Result<BTreeSet<Ipv4Addr>> {
-        let mut replied = BTreeSet::new();
+        Ok(self.exchange(hosts).await?.into_keys().collect())
+    }
+
+    /// Pings the hosts like [`Self::ping`], and returns the round-trip times of those that reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the raw socket cannot be opened or configured.
+    pub(crate) async fn round_trips(
+        self,
+        hosts: &BTreeMap<Ipv4Addr, u32>,
+    ) -> io::Result<BTreeMap<Ipv4Addr, Duration>> {
+        let replied = self.exchange(hosts).await?.into_iter();
+        Ok(replied.filter_map(|(host, time)| Some((host, time?))).collect())
+    }
+
+    /// Returns the time from each host's first request to its reply, or `None` if it has no route.
+    async fn exchange(
+        self,
+        hosts: &BTreeMap<Ipv4Addr, u32>,
+    ) -> io::Result<BTreeMap<Ipv4Addr, Option<Duration>>> {
+        let mut replied = BTreeMap::new();
         if hosts.is_empty() {
             return Ok(replied);
         }
@@ -48,29 +71,35 @@ impl Echo {
         let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
         // Never fragment, and ignore the cached path MTU.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
+        // Replies queue up while requests are sent. Without the privilege, retries make up for losses.
+        let _ = setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
         // A raw socket uses the same datagram calls as a UDP socket.
         let socket = UdpSocket::from_std(socket.into())?;
         let id = (RandomState::new().hash_one(0) as u16).to_be_bytes();
+        let mut sent = BTreeMap::new();
         for number in 0..self.attempts {
             let request = request(id, number, self.size);
             for (host, mark) in hosts {
-                if replied.contains(host) {
+                if replied.contains_key(host) {
                     continue;
                 }
                 setsockopt(&socket, sockopt::Mark, mark)?;
+                sent.entry(*host).or_insert_with(Instant::now);
                 if let Err(error) = socket.send_to(&request, (*host, 0)).await
                     && matches!(
                         error.kind(),
                         ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown
                     )
                 {
-                    replied.insert(*host);
+                    replied.insert(*host, None);
                 }
             }
             let all = async {
                 while replied.len() < hosts.len() {
                     let host = reply(&socket, id).await;
-                    replied.extend(Some(host).filter(|host| hosts.contains_key(host)));
+                    if let Some(start) = sent.get(&host) {
+                        replied.entry(host).or_insert(Some(start.elapsed()));
+                    }
                 }
             };
             if timeout(self.pause, all).await.is_ok() {

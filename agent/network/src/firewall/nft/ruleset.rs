@@ -317,6 +317,11 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         chains.push_str(OVERLAY);
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
+            if let Some(private) = others.private_addr {
+                chains.push_str(
+                    &chains::PROBES_BEHIND_NAT.replace("PRIVATE_IP", &private.to_string()),
+                );
+            }
             between_nodes = if others.accept_vxlan { VXLAN_FROM_PEERS } else { DROP_VXLAN };
             (relayed_vxlan, from_hosts) = (BLOCK_RELAYED_VXLAN, FROM_HOSTS);
             (vxlan_in, vxlan_out) = (UNTRACK_VXLAN_IN, UNTRACK_VXLAN_OUT);

@@ -56,6 +56,19 @@ impl RuleBuilder<'_> {
             let echo_reply =
                 format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
             self.add(Table::Mangle, "OUTPUT", echo_reply);
+            if let Some(private) = others.private_addr {
+                let probe = format!("-d {} -i {device}", others.local_addr);
+                self.add(
+                    Table::Nat,
+                    "PREROUTING",
+                    format!("{probe} -j DNAT --to-destination {private}"),
+                );
+                self.add(
+                    Table::Mangle,
+                    "OUTPUT",
+                    format!("-p tcp -m conntrack --ctdir REPLY {back}"),
+                );
+            }
         }
         self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
         let encapsulated = format!(

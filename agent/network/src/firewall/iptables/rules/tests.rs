@@ -141,6 +141,7 @@ fn rejects_ports_without_endpoints_per_protocol() {
 fn others(home: IpAddr) -> OverlayPeers {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
     OverlayPeers {
+        private_addr: None,
         stale_endpoints: Default::default(),
         accept_vxlan: true,
         local_addr: node(11),

@@ -228,6 +228,18 @@ pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
   }
 "#;
 
+/// Answers overlay probes for an advertised address that is not local. Resets return through the
+/// overlay, because a NAT gateway drops packets that already have its address as their source.
+pub(super) const PROBES_BEHIND_NAT: &str = r#"  chain probe_dnat {
+    type nat hook prerouting priority dstnat; policy accept;
+    iifname "OVERLAY_DEVICE" ip daddr OWN_ADDRESS dnat ip to PRIVATE_IP
+  }
+  chain mark_probe_resets {
+    type route hook output priority mangle; policy accept;
+    meta l4proto tcp ct direction reply ct mark and MASK == MARKED meta mark set ct mark
+  }
+"#;
+
 /// Accepts overlay packets only from peers. Comes first because this traffic is frequent.
 pub(super) const VXLAN_FROM_PEERS: &str = "    udp dport OVERLAY_PORT FAMILY saddr @peers accept
     udp dport OVERLAY_PORT drop\n";
