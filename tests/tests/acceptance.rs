@@ -7,6 +7,7 @@ mod grpcurl;
 mod ingress_updates;
 mod laptop;
 mod move_faults;
+mod path_alert;
 mod peer_crash;
 mod platforms;
 mod postgres_recovery;

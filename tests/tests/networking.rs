@@ -4,5 +4,6 @@ pub(crate) mod dual_stack;
 pub(crate) mod host_firewalls;
 pub(crate) mod local_network;
 pub(crate) mod overlay;
+pub(crate) mod path_check;
 pub(crate) mod proxy;
 pub(crate) mod routing_mesh;

@@ -59,7 +59,7 @@ const OPTIONS: &[Unsupported] = &[
     Unsupported(
         "",
         &["--use-api-socket"],
-        "mount the agent socket with -v /run/shoal/shoal.sock:/run/shoal/shoal.sock",
+        "mount the socket with -v /var/run/docker.sock:/var/run/docker.sock",
     ),
     Unsupported(
         "create",

@@ -68,6 +68,10 @@ impl Container<'_> {
         check_eq(&has(&mounted.options, "ro"), &is_read_only)?;
         match mount["type"].as_str().unwrap() {
             "tmpfs" => self.check_tmpfs_at(target, &mount["tmpfs"]["size"]),
+            "bind" if text(&mount["source"]).ends_with("/docker.sock") => check_eq(
+                &shoal_tests::DockerCli::debian(&self.path(target)).run(&["version"]).code,
+                &0,
+            ),
             "bind" => {
                 self.check_bind_source(Path::new(&text(&mount["source"])), &self.path(target))
             }

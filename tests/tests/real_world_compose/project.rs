@@ -25,11 +25,6 @@ impl Project {
         // The numeric prefix only orders the projects.
         let name = name.trim_start_matches(|one: char| one.is_ascii_digit() || one == '-');
         let file = dir.join("compose.yml");
-        let text = fs::read_to_string(&file).unwrap();
-        // There is no Docker socket here, and deploy rejects mounting it.
-        let is_socket = |line: &&str| line.contains(":/var/run/docker.sock");
-        let text: Vec<&str> = text.lines().filter(|line| !is_socket(line)).collect();
-        fs::write(&file, text.join("\n")).unwrap();
         let files = vec![file.display().to_string()];
         let mut project = Self { name: name.to_owned(), files, model: Value::Null };
         project.resolve(agent);
@@ -164,7 +159,7 @@ fn adapt_mount(mount: &Value, service: &Value, dir: &Path) -> Value {
     if mount["type"] == "image" {
         mount["source"] = json!(IMAGE);
     }
-    if mount["type"] != "bind" {
+    if mount["type"] != "bind" || source.ends_with("docker.sock") {
         return mount;
     }
     if !source.starts_with(dir) && !source.exists() {

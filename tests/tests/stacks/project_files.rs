@@ -136,10 +136,6 @@ services:
     let task = agent.must(&["service", "ps", "-q", "app_web"]);
     let shown = agent.must(&["exec", task.lines().next().unwrap(), "cat", "/etc/app.conf"]);
     assert_eq!(shown, "two", "the change should be visible immediately");
-
-    let socket = "services: {web: {image: busybox, volumes: ['/var/run/docker.sock:/x']}}\n";
-    let refused = deploy(&agent, &project(&agent, "socket", socket), "socket");
-    assert!(refused.code == 1 && refused.stderr.contains("is the Docker socket"), "{refused:#?}");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::engine::node::{DockerSockets, Node};
 pub(super) struct SocketMounts {
     /// The lowest role that any of the mounts asks for.
     role: UserRole,
-    targets: Vec<String>,
+    mounts: Vec<Mount>,
 }
 
 impl SocketMounts {
@@ -21,18 +21,18 @@ impl SocketMounts {
     pub(super) fn extract(node: &Node, mounts: &mut Vec<Mount>) -> Option<Self> {
         let role = mounts.iter().filter_map(|mount| node.docker_sockets.role(mount)).min()?;
         let sockets = mounts.extract_if(.., |mount| node.docker_sockets.role(mount).is_some());
-        Some(Self { role, targets: sockets.map(|mount| mount.target).collect() })
+        Some(Self { role, mounts: sockets.collect() })
     }
 
-    /// Returns the OCI mounts. They are writable, because some entrypoints change the socket's
-    /// owner, which affects no other container.
+    /// Returns the OCI mounts.
     pub(super) fn mounts(&self, node: &Node, id: &str) -> Result<Vec<OciMount>, String> {
         let source = node.runtime.socket_path(id, &DockerSockets::file_name(self.role));
-        let mount = |target: &String| {
-            spec::mount("bind", &source, Path::new(target), &["bind", "rprivate", "rw"])
+        let mount = |mount: &Mount| {
+            let access = if mount.read_only { "ro" } else { "rw" };
+            spec::mount("bind", &source, Path::new(&mount.target), &["bind", "rprivate", access])
                 .map_err(|error| error.to_string())
         };
-        self.targets.iter().map(mount).collect()
+        self.mounts.iter().map(mount).collect()
     }
 
     /// Describes the socket. The container's `user` owns it, because a file that was written for

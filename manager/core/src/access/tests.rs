@@ -89,6 +89,22 @@ fn allowlist_names_only_existing_fields() {
 }
 
 #[test]
+fn no_grant_opens_a_service_with_the_docker_socket() {
+    for source in ["/var/run/docker.sock", shoal_proto::spec::docker_socket::VIEWER_SOURCE] {
+        let (mut cluster, plain) = (Cluster::default(), stack_spec("a", &["web"]));
+        let mut spec = plain.clone();
+        container(&mut spec, "web").mounts = mount(MountType::Bind, source);
+        assert_eq!(try_deploy(&mut cluster, &spec, &["host"]), "denied");
+        deploy_as_admin(&mut cluster, spec.clone());
+        assert_eq!(try_deploy(&mut cluster, &spec, &[]), "ok", "the service is unchanged");
+        assert_eq!(try_deploy(&mut cluster, &plain, &["host"]), "denied");
+        let entered =
+            Policy::new(&cluster.store, &deployer(&["host"])).check_entered(vec!["a_web"]);
+        assert_eq!(verdict(entered), "denied");
+    }
+}
+
+#[test]
 fn host_access_needs_the_grant_that_the_error_names() {
     fn log(name: &str, option: &str, value: &str) -> Option<v1::LogDriver> {
         Some(v1::LogDriver { name: name.into(), options: [(option.into(), value.into())].into() })

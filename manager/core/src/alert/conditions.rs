@@ -42,7 +42,7 @@ pub(super) fn grace_period(store: &Store, condition: AlertCondition) -> Duration
         ServiceUnschedulable | IngressFailed => 10,
         ManagerUnreachable | LogShippingFailed => 30,
         // A host that has failed is marked down first.
-        NetworkPathBroken => Settings::from_store(store).node_down_after.as_secs() + 10,
+        NetworkPathBroken => Settings::from_store(store).node_down_after.as_secs() + 15,
         _ => 0,
     })
 }

@@ -141,7 +141,7 @@ fn isolated_node_raises_one_path_alert_unless_it_is_down() {
         fixture.cluster.put(source);
     }
     assert_eq!(fixture.after(0), NONE);
-    assert_eq!(fixture.after(13), ["network_path_broken"]);
+    assert_eq!(fixture.after(18), ["network_path_broken"]);
     assert_eq!(fixture.cluster.store.alerts().next().unwrap().subject.name, node(2).spec.name);
     fixture.set_node(2, NodeState::Down);
     assert_eq!(fixture.after(1), ["node_down"]);

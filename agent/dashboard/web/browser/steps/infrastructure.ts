@@ -38,6 +38,10 @@ export async function listResources(ui: Dashboard) {
   }
   await ui.audit();
 
+  await ui.visit("/networks");
+  await ui.button("Check paths").click();
+  await ui.sees("Reachable");
+
   await ui.visit("/alerts");
   await ui.button("Add notifier").click();
   await ui.field("Name").fill("ops");

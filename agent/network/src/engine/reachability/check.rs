@@ -69,7 +69,8 @@ impl Engine {
             report.handshake = handshakes.as_ref().and_then(|times| times.get(peer).copied());
         }
         let is_encrypted = handshakes.is_some();
-        let udp_port = if is_encrypted { crate::WIREGUARD_PORT } else { crate::overlay::PORT };
+        let udp_port =
+            if is_encrypted { shoal_proto::net::WIREGUARD_PORT } else { crate::overlay::PORT };
         PathReports { is_encrypted, udp_port, peers: reports }
     }
 }

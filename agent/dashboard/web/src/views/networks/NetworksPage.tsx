@@ -4,11 +4,13 @@ import type { Network } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster, servicesOnNetwork, stackNameOf } from "@/state/cluster";
+import { isAdmin } from "@/state/user";
 import { Tags } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { NetworkCheck } from "./NetworkCheck";
 
 const COLUMNS: Column<Network>[] = [
   {
@@ -42,6 +44,7 @@ export function NetworksPage() {
           empty={empty}
         />
       </Card>
+      {isAdmin() && cluster.nodes.list.length > 1 && <NetworkCheck />}
     </Page>
   );
 }

@@ -7,6 +7,9 @@ import { Properties, Property } from "@/ui/Card";
 import { ServiceLinks, Time } from "@/ui/text";
 import { replicaCounts } from "./ServiceTable";
 
+const DOCKER_SOCKET = /^\/+(var\/)?run\/(docker|shoal\/docker(-viewer)?)\.sock$/;
+const VIEWER_SOCKET = "/run/shoal/docker-viewer.sock";
+
 const MODES = {
   replicated: "Replicated",
   global: "Global",
@@ -60,6 +63,13 @@ export function ServiceSettings({ service: { spec } }: { service: Service }) {
           )}
         />
       </Property>
+      {container.mounts.some(({ source }) => DOCKER_SOCKET.test(source)) && (
+        <Property name="Docker API">
+          {container.mounts.some(({ source }) => source.endsWith(VIEWER_SOCKET))
+            ? "Read-only"
+            : "Full access"}
+        </Property>
+      )}
       <Property name="Secrets and configs">
         <Tags
           values={container.payloads
