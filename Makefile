@@ -1,6 +1,6 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
-.PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package sim fuzz lint docs docs-generate bench proto dashboard screenshots picture package install uninstall
+.PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package test-upgrade sim fuzz lint docs docs-generate bench proto dashboard screenshots picture package install uninstall
 .PHONY: test-fresh soak release
 
 help:
@@ -16,12 +16,13 @@ help:
 	@echo "make test-package  install, upgrade and remove the package in a bootstrapped Debian system"
 	@echo "make test-fresh    run \"make demo\" and \"make test\" in a new Debian root that has only Rust and make"
 	@echo "make soak          run a database and a web application under faults for MINUTES (30), with SEED"
+	@echo "make test-upgrade  upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
 	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
 	@echo "make docs          build the documentation site in target/book"
 	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
-	@echo "make bench         run the benchmarks, against Docker if it is installed"
+	@echo "make bench         run the benchmarks and regenerate their page (ONLY=PART selects some)"
 	@echo "make proto         regenerate the Rust code for the .proto files"
 	@echo "make dashboard     check the dashboard's sources and rebuild its bundle"
 	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"
@@ -68,6 +69,9 @@ soak:
 test-package:
 	@scripts/package-test.sh
 
+test-upgrade:
+	@scripts/test-upgrade.sh
+
 sim:
 	@scripts/sim.sh
 
@@ -84,7 +88,7 @@ docs-generate:
 	@scripts/docs-generate.sh
 
 bench:
-	@scripts/bench.sh
+	@scripts/bench.sh $(ONLY)
 
 proto:
 	@cargo run --manifest-path proto/generate/Cargo.toml --target-dir target/generate

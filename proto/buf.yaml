@@ -30,3 +30,10 @@ lint:
       - proto/shoal/v1/volume_operation.proto
     RPC_REQUEST_STANDARD_NAME: *shared_messages
     RPC_RESPONSE_STANDARD_NAME: *shared_messages
+# Checked against baseline.binpb, which holds the files of the last release.
+breaking:
+  use:
+    # Names count too, because `--format api` prints them.
+    - WIRE_JSON
+    - PACKAGE_SERVICE_NO_DELETE
+    - RPC_NO_DELETE

@@ -14,6 +14,9 @@ scripts/docs-links.py
 say "buf lint"
 npm_install agent/dashboard/web
 buf lint proto
+say "buf breaking"
+buf breaking proto --against proto/baseline.binpb ||
+    fail "these changes break the last release; see docs/internals/changing-formats.md"
 say "dashboard"
 scripts/dashboard.sh --check
 say "cargo fmt"

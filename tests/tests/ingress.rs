@@ -26,14 +26,14 @@ fn try_deploy(agent: &Agent, stack: &str, text: &str) -> Output {
 }
 
 #[track_caller]
-fn deploy(agent: &Agent, stack: &str, text: &str) -> String {
+pub(crate) fn deploy(agent: &Agent, stack: &str, text: &str) -> String {
     let output = try_deploy(agent, stack, text);
     assert_eq!(output.code, 0, "{output:?}");
     output.stdout
 }
 
 /// Waits for the internal CA and returns the path of its certificate.
-fn internal_ca(agent: &Agent) -> String {
+pub(crate) fn internal_ca(agent: &Agent) -> String {
     let ca = until("the internal CA exists", || agent.ctl(&["ingress", "ca"]), |ca| ca.code == 0);
     agent.file("internal-ca.pem", &ca.stdout)
 }
@@ -65,15 +65,15 @@ fn until_listed(agent: &Agent, expected: &str) -> String {
 
 /// A client that sends the requests for every host name to one node.
 #[derive(Clone, Copy)]
-struct Curl<'a> {
-    from: &'a Host,
-    to: &'a Host,
-    ca: &'a str,
+pub(crate) struct Curl<'a> {
+    pub(crate) from: &'a Host,
+    pub(crate) to: &'a Host,
+    pub(crate) ca: &'a str,
 }
 
 impl Curl<'_> {
     /// Runs curl until the headers, the body or the error contain `expected`.
-    fn expect(&self, args: &str, expected: &str) -> String {
+    pub(crate) fn expect(&self, args: &str, expected: &str) -> String {
         until_contains(expected, || {
             let mut curl = self.from.command("curl");
             curl.args(["-isS", "-m", "20", "--noproxy", "*", "--cacert", self.ca, "--connect-to"]);

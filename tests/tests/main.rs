@@ -29,6 +29,7 @@ mod single_node;
 mod soak;
 mod stacks;
 mod tutorial;
+mod upgrade;
 mod upstream_issues;
 mod volumes;
 mod workloads;

@@ -9,6 +9,7 @@ import {
   Health,
   type Node,
   NodeAvailability,
+  NodeCondition,
   NodeRole,
   NodeState,
   type Service,
@@ -164,6 +165,9 @@ export function stackStatus(stack: Stack): Status {
 export function nodeStatus(node: Node): Status {
   if (node.status?.state === NodeState.DOWN) return status("bad", "Down");
   if (node.status?.state !== NodeState.READY) return status("warning", "Unknown");
+  if (node.status.unschedulableReason?.condition === NodeCondition.RESTARTING) {
+    return status("busy", "Restarting");
+  }
   if (node.spec?.availability === NodeAvailability.DRAIN) {
     return tasksOfNode(node.id).some(isRunning)
       ? status("busy", "Draining")

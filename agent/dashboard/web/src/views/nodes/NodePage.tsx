@@ -72,6 +72,7 @@ function NodeProperties({ node }: { node: Node }) {
         {description?.kernelVersion} {description?.platform?.architecture}
       </Property>
       <Property name="Agent version">{description?.agentVersion}</Property>
+      <Property name="Protocol version">{description?.protocol}</Property>
       <Property name="Labels">
         <Labels labels={{ ...description?.labels, ...node.spec?.labels }} />
       </Property>

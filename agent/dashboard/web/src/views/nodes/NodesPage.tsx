@@ -6,6 +6,7 @@ import { isRunning, nodeRole, nodeStatus } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
+import { Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { NodeLink } from "@/ui/text";
 import { UsageCharts } from "@/views/usage/UsageCharts";
@@ -24,9 +25,21 @@ const COLUMNS: Column<Node>[] = [
   },
 ];
 
+function UpgradeNotice() {
+  const reported = cluster.nodes.list.map(({ description }) => description?.agentVersion);
+  const versions = [...new Set(reported)].filter(Boolean).sort();
+  if (versions.length < 2) return null;
+  return (
+    <Notice tone="warning" title={`The nodes run different versions: ${versions.join(", ")}`}>
+      New cluster features activate when all managers have been upgraded.
+    </Notice>
+  );
+}
+
 export function NodesPage() {
   return (
     <Page title="Nodes" description="The hosts of the cluster.">
+      <UpgradeNotice />
       <Card>
         <Table
           rows={cluster.nodes.list}

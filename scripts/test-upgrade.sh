@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Upgrades a loaded five-node cluster to the working tree. FROM is a Git revision, or a directory
+# with the old `agent` and `ctl`. The default is the last commit that froze the formats.
+cd "$(dirname "$0")/.."
+. scripts/common.sh
+
+if [ -n "${FROM:-}" ] && [ -f "$FROM/agent" ] && [ -f "$FROM/ctl" ]; then
+    old=$(realpath "$FROM")
+else
+    need_to_build
+    need git git
+    from=${FROM:-$(git log -1 --format=%H -- proto/baseline.binpb tests/fixtures)}
+    commit=$(git rev-parse -q --verify "$from^{commit}") ||
+        fail "invalid FROM \"$from\": expected a Git revision, or a directory with agent and ctl"
+    git cat-file -e "$commit:proto/baseline.binpb" 2>/dev/null ||
+        fail "$from is older than the first frozen formats, so it cannot be upgraded"
+    work=$PWD/target/upgrade
+    old=$work/$commit
+    if ! [ -x "$old/ctl" ]; then
+        say "building $(git log -1 --format='%h (%s)' "$commit")"
+        rm -rf "$work/source"
+        mkdir -p "$work/source"
+        # Cargo detects changes by modification time, so do not use the commit's time.
+        git archive "$commit" | tar -x --touch -C "$work/source"
+        (cd "$work/source" && cargo build --locked --target-dir "$work/build" -p shoal-agent -p shoal-ctl)
+        install -D -t "$old" "$work"/build/debug/{agent,ctl}
+    fi
+fi
+say "upgrading from $("$old/agent" --version) in $old"
+SHOAL_UPGRADE_FROM=$old scripts/test.sh --ignored upgrade::rolling::

@@ -1,0 +1,116 @@
+//! Upgrades a loaded five-node cluster, node by node, from the binaries in `SHOAL_UPGRADE_FROM`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_tests::connectivity::get;
+use shoal_tests::traffic_generator::{Client, ClientMode};
+use shoal_tests::{Agent, Output, TestCluster, binary, serial_guard, until};
+
+use super::must;
+use crate::ingress::{Curl, deploy, internal_ca};
+
+/// How long each agent stays stopped. Without an announcement, its node would be marked down.
+const DOWNTIME: Duration = Duration::from_secs(6);
+
+#[test]
+#[ignore = "make test-upgrade"]
+fn no_request_fails_and_no_container_restarts() {
+    let _turn = serial_guard();
+    let old = PathBuf::from(std::env::var_os("SHOAL_UPGRADE_FROM").expect("run make test-upgrade"));
+    let mut cluster =
+        TestCluster::start_prepared(3, 2, &[], |agent| agent.set_program(old.join("agent")));
+    cluster.agents().iter().for_each(|agent| agent.import_packed("python"));
+    let (outside, first) = (cluster.switch.host(50), &cluster.managers[0]);
+    deploy(first, "shop", include_str!("rolling.yml"));
+    must(
+        first,
+        "service create --name probe --mode global --stop-grace-period 0s --update-monitor 0s \
+                 --update-parallelism 0 busybox sleep 10000",
+    );
+
+    let ca = internal_ca(first);
+    let mut https = outside.command("python3");
+    https.args(["-c", include_str!("../ingress/client.py"), &ca]);
+    let mut clients = Vec::new();
+    for agent in cluster.agents() {
+        let target = format!("{}:8080", agent.host.address());
+        Curl { from: &outside, to: &agent.host, ca: &ca }.expect("https://shop.lan/", "HTTP/2 200");
+        until("the port is open", || get(&outside, &format!("http://{target}/")), Option::is_some);
+        https.arg(agent.host.address());
+        clients.push(Client::start(&outside, &target, ClientMode::ReconnectLongTimeout));
+        // Loopback connections use the node's proxy process.
+        clients.push(Client::start(&agent.host, "127.0.0.1:8080", ClientMode::KeepAlive));
+        must(agent, &format!("exec {} touch /start", client_container(agent)));
+        must(agent, "run -d --name single busybox sleep 10000");
+    }
+    let mut https = https.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut reports = BufReader::new(https.stdout.take().unwrap()).lines();
+    let before = processes(&cluster);
+
+    // This order has a new worker under an old leader, a leader's restart among mixed managers, and
+    // an old worker under a new leader.
+    let leader = cluster.leader(first).unwrap();
+    for (step, index) in [3, (leader + 1) % 3, leader, (leader + 2) % 3, 4].into_iter().enumerate()
+    {
+        let agent = cluster.managers.iter_mut().chain(&mut cluster.workers).nth(index).unwrap();
+        agent.kill("-TERM");
+        std::thread::sleep(DOWNTIME);
+        agent.set_program(binary("agent"));
+        agent.restart_worker();
+        cluster.wait_until_healthy();
+        check_control_plane(&cluster, &old.join("ctl"), step);
+        // The write fails if the client has exited, but its report is still readable.
+        let _ = writeln!(https.stdin.as_ref().unwrap());
+        assert_eq!(reports.next().unwrap().unwrap(), "ok", "step {step}");
+        assert_eq!(processes(&cluster), before, "step {step}");
+    }
+
+    assert!(https.wait().unwrap().success());
+    for report in clients.into_iter().map(Client::stop) {
+        assert!(report.requests > 100 && report.closed == 0, "{report:?}");
+    }
+    let (first, activated) = (&cluster.managers[0], format!("(protocol {PROTOCOL_VERSION})\n"));
+    until(
+        "the upgrade is complete",
+        || first.ctl(&["status"]),
+        |status| status.code == 0 && status.stdout.contains(&activated),
+    );
+    // The containers still have the shims of the old version.
+    for agent in cluster.agents() {
+        assert_eq!(must(agent, &format!("logs --tail 1 {}", client_container(agent))), "ok\n");
+        assert_eq!(must(agent, "exec single echo hello"), "hello\n");
+        must(agent, "kill single");
+        assert_eq!(must(agent, "wait single"), "137\n");
+    }
+    must(first, "stack rm shop");
+}
+
+fn client_container(agent: &Agent) -> String {
+    must(agent, "ps -q --filter name=shop_client").trim().to_owned()
+}
+
+/// Describes the processes that must survive the upgrade.
+fn processes(cluster: &TestCluster) -> Vec<String> {
+    let tasks = cluster.managers[0].running("shop");
+    assert_eq!(tasks.len(), 10, "{tasks:?}");
+    let single = |agent| must(agent, "inspect -f {{.State.Pid}} single");
+    cluster.agents().into_iter().map(single).chain([format!("{tasks:?}")]).collect()
+}
+
+/// Replaces a task on every node, and writes through every manager with both versions of `ctl`.
+fn check_control_plane(cluster: &TestCluster, old_ctl: &Path, step: usize) {
+    must(&cluster.managers[step % 3], &format!("service update --env STEP={step} probe"));
+    for (number, manager) in cluster.managers.iter().enumerate() {
+        let host = format!("unix://{}", manager.socket().display());
+        let label = format!("step={step}.{number}");
+        for (ctl, node) in [(old_ctl, "w1"), (binary("ctl").as_path(), "w2")] {
+            let args = ["--host", &host, "node", "update", "--label-add", &label, node];
+            let output = Output::of(Command::new(ctl).args(args));
+            assert_eq!(output.code, 0, "{}: {output:?}", ctl.display());
+        }
+    }
+}
