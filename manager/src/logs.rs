@@ -25,6 +25,9 @@ const BACKLOG_BYTES: u32 = 4 << 20;
 /// if the node has other tasks of that service, including terminated ones.
 pub(crate) fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
     entry.node_id = node.to_string();
+    // An entry has one cursor per stream. More would take memory that the backlog does not count.
+    entry.after.truncate(2);
+    entry.after.shrink_to_fit();
     match entry.task_id.parse().ok().and_then(|task| store.task(task)) {
         Some(task) if task.node == Some(node) => {
             entry.service_name = task.service_name.to_string();

@@ -4,7 +4,10 @@ use shoal_core::volume_operation::backup;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{BackupSource, VolumeSnapshots};
 use shoal_rpc::dial::{node_endpoint, root_cause};
+use shoal_rpc::limit::decode::checked_response;
 use tonic::Status;
+use tonic::body::Body;
+use tower::util::MapResponse;
 
 use super::Api;
 use super::volume_operations::operation_status;
@@ -26,6 +29,9 @@ impl Api {
         let tls = self.shared.credentials.current().client_config();
         let endpoint = node_endpoint(address, node.id, tls).map_err(unreachable)?;
         let channel = endpoint.connect().await.map_err(unreachable)?;
+        let channel = MapResponse::new(channel, |response: http::Response<Body>| {
+            response.map(|body| checked_response("/shoal.v1.Volumes/ReadSnapshots", body))
+        });
         match VolumesClient::new(channel).read_snapshots(request).await {
             Ok(listed) => Ok(listed.into_inner()),
             Err(status) => {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
 use shoal_rpc::limit::concurrency::{ConcurrencyLimiter, with_permit};
-use shoal_rpc::limit::decode::{self, DecodeLimits, Pace};
-use shoal_rpc::method::Method;
+use shoal_rpc::limit::decode::{self, DecodeLimits, Pace, Reservation};
+use shoal_rpc::limit::schema::MessageType;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
@@ -18,6 +18,11 @@ use crate::throttle::Throttle;
 
 /// Maximum number of concurrent calls. Further calls wait without being read.
 const MAX_CONCURRENT_CALLS: usize = 16;
+/// Maximum size of a message in bytes: encoded, which is tonic's default, and decoded.
+const MAX_MESSAGE_BYTES: u32 = 4 << 20;
+const MAX_DECODED_BYTES: u32 = 24 << 20;
+/// Memory budget in bytes per node and kind of [`Traffic`].
+const MAX_RESERVED_BYTES: usize = 32 << 20;
 /// Path and concurrency limit of PublishLogs, which has one long-lived call per log reader. Matches
 /// the per-connection stream limit.
 const LOGS: (&str, usize) = ("/PublishLogs", 200);
@@ -29,11 +34,22 @@ const LOG_KILOBYTE_COST: Duration = Duration::from_micros(20);
 /// A node and the RPC path that it calls.
 type Caller = (Option<NodeId>, String);
 
-/// Returns the decode limits for the RPC at `path`.
-fn decode_limits(path: &str) -> DecodeLimits {
-    let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
-    let (max_fields, depth) = limit.unwrap_or((2000, 6));
-    DecodeLimits { max_bytes: decode::MAX_MESSAGE_BYTES, max_fields, depth }
+/// Kinds of calls that have separate memory budgets, so that no other call can delay heartbeats.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Traffic {
+    Session,
+    Logs,
+    Other,
+}
+
+impl Traffic {
+    fn of(path: &str) -> Self {
+        match path {
+            _ if path.ends_with("/Session") => Self::Session,
+            _ if path.ends_with(LOGS.0) => Self::Logs,
+            _ => Self::Other,
+        }
+    }
 }
 
 /// Middleware that applies the limits. It takes the node ID from the request extensions.
@@ -41,7 +57,7 @@ fn decode_limits(path: &str) -> DecodeLimits {
 pub(crate) struct ConcurrencyLimit<S> {
     inner: S,
     calls: ConcurrencyLimiter<Caller>,
-    bytes: ConcurrencyLimiter<Caller>,
+    bytes: ConcurrencyLimiter<(Option<NodeId>, Traffic)>,
     /// Bandwidth limits, keyed by node and by whether the traffic is logs.
     reading: Arc<Throttle<(Option<NodeId>, bool)>>,
 }
@@ -88,18 +104,22 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
-        let parts = decode_limits(&caller.1);
-        let is_logs = caller.1.ends_with(LOGS.0);
+        let limits = DecodeLimits { message: MessageType::request(&caller.1), max_bytes: MAX_MESSAGE_BYTES, max_decoded_bytes: MAX_DECODED_BYTES };
+ let traffic = Traffic::of(&caller.1);
+        let is_logs = traffic == Traffic::Logs;
         let pace = self.pace(caller.0, is_logs);
-        let byte_budget = self.bytes.semaphore_for(caller.clone(), decode::MAX_BUFFERED_BYTES);
+        let memory = Reservation::new(self.bytes.semaphore_for((caller.0, traffic), MAX_RESERVED_BYTES));
         let semaphore =
             self.calls.semaphore_for(caller, if is_logs { LOGS.1 } else { MAX_CONCURRENT_CALLS });
-        let request = request.map(|body| decode::checked(body, parts, byte_budget, pace));
+        let request = request.map(|body| decode::checked(body, limits, memory.clone(), pace));
         let mut inner = self.inner.clone();
         Box::pin(async move {
             let permit = semaphore.acquire_owned().await;
             std::future::poll_fn(|context| inner.poll_ready(context)).await?;
-            Ok(inner.call(request).await?.map(|response| with_permit(response, permit)))
+            let response = inner.call(request).await?;
+            // A unary handler keeps its message after the body is dropped.
+            drop(memory);
+            Ok(response.map(|response| with_permit(response, permit)))
         })
     }
 }
@@ -123,6 +143,38 @@ mod tests {
         assert_eq!(unread.len(), MAX_CONCURRENT_CALLS);
         unread.pop();
         assert!(call().is_some());
+    }
+
+    #[tokio::test]
+    async fn unfinished_calls_of_a_node_share_one_memory_budget() {
+        use http_body_util::{BodyExt as _, Full};
+        let received = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&received);
+        let mut service =
+            ConcurrencyLimit::new(tower::service_fn(move |request: http::Request<Body>| {
+                let count = Arc::clone(&count);
+                async move {
+                    request.into_body().collect().await.unwrap();
+                    count.fetch_add(1, Ordering::Relaxed);
+                    std::future::pending::<Result<http::Response<Body>, ()>>().await
+                }
+            }));
+        // These 20,000 empty entries take about 11 MB once they are decoded.
+        let message = shoal_rpc::framing::prefixed(&[0x12, 0].repeat(20_000));
+        let mut call = |node| {
+            let request = http::Request::builder()
+                .uri("/shoal.v1.Dispatcher/PublishLogs")
+                .extension(NodeId::from_bits(node))
+                .body(Body::new(Full::new(message.clone())));
+            let mut call = service.call(request.unwrap());
+            assert!((&mut call).now_or_never().is_none());
+            call
+        };
+        let _held = [1; 10].map(&mut call);
+        let admitted = received.load(Ordering::Relaxed);
+        assert!((1..=3).contains(&admitted), "{admitted}");
+        let _other = call(2);
+        assert_eq!(received.load(Ordering::Relaxed), admitted + 1);
     }
 
     #[test]

@@ -4,3 +4,4 @@ pub mod concurrency;
 pub mod decode;
 pub mod preauth;
 pub mod quota;
+pub mod schema;

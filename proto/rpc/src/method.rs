@@ -77,9 +77,6 @@ pub struct Method {
     pub outlives_client: bool,
     /// Whether a client may repeat a call whose outcome is unknown.
     pub is_idempotent: bool,
-    /// Overrides the default decode limit for messages that a worker sends: the maximum number of
-    /// length-delimited fields, and the nesting depth down to which they are counted.
-    pub field_limit: Option<(usize, usize)>,
 }
 
 impl Method {

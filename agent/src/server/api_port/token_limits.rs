@@ -10,7 +10,8 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use shoal_rpc::client::Transport;
 use shoal_rpc::limit::concurrency::{ConcurrencyLimiter, bytes_with_permit};
-use shoal_rpc::limit::decode::{DecodeLimits, MAX_BUFFERED_BYTES, checked};
+use shoal_rpc::limit::decode::{DecodeLimits, Reservation, checked};
+use shoal_rpc::limit::schema::MessageType;
 use shoal_rpc::limit::quota::{Permit, Quota};
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -21,9 +22,10 @@ const MAX_CALLS: usize = 8192;
 const MAX_CALLS_PER_TOKEN: usize = 1024;
 /// Maximum size in bytes of the responses that a token's clients have not read yet.
 const MAX_UNREAD_BYTES: usize = 256 << 20;
-/// Limits of a request message. The largest is a stack with all its secrets and configs.
-const REQUEST_LIMITS: DecodeLimits =
-    DecodeLimits { max_bytes: 17 << 20, max_fields: 200_000, depth: 12 };
+/// Maximum size of a request message in bytes. The largest is a stack with its secrets and configs.
+const MAX_REQUEST_BYTES: u32 = 17 << 20;
+/// Memory budget in bytes for the requests of one token.
+const MAX_RESERVED_BYTES: u32 = 128 << 20;
 
 /// The budgets of all tokens. Clones share them.
 #[derive(Clone)]
@@ -49,9 +51,11 @@ impl TokenLimits {
         let call = self.calls.try_acquire(token.clone()).ok_or_else(|| {
             Status::resource_exhausted("too many concurrent calls; close the unused streams")
         })?;
-        let budget = self.request_bytes.semaphore_for(token.clone(), MAX_BUFFERED_BYTES);
+        let budget = self.request_bytes.semaphore_for(token.clone(), MAX_RESERVED_BYTES as usize);
+let memory = Reservation::new(budget);
+let limits = DecodeLimits { message: MessageType::request(request.uri().path()), max_bytes: MAX_REQUEST_BYTES, max_decoded_bytes: MAX_RESERVED_BYTES / 2 };
         let request =
-            request.map(|body| checked(body, REQUEST_LIMITS, budget, Box::new(|_| Duration::ZERO)));
+            request.map(|body| checked(body, limits, memory.clone(), Box::new(|_| Duration::ZERO)));
         let response = api.send(request).await;
         // An error in the headers must also end the stream, which a wrapped body would prevent.
         if response.headers().contains_key(Status::GRPC_STATUS) {

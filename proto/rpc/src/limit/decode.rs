@@ -1,77 +1,147 @@
-//! Limits on messages from nodes, enforced before decoding. An empty list element takes two bytes
-//! on the wire but hundreds in memory, so fields are counted first. Unprocessed bytes are also
-//! capped per node and RPC.
+//! Bounds the memory that the messages of untrusted peers take, before they are decoded.
+//!
+//! An empty list element takes two bytes on the wire but hundreds in memory, so the limits apply to
+//! the estimated decoded size. All calls of a peer reserve that size from one budget.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use prost::bytes::BytesMut;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::schema::MessageType;
 use crate::framing::{PREFIX_LEN, first_message};
-use crate::method::Method;
 
-/// Maximum size of one message in bytes, matching tonic's default.
-pub const MAX_MESSAGE_BYTES: u32 = 4 << 20;
-/// Maximum total size of unprocessed messages in bytes.
-pub const MAX_BUFFERED_BYTES: usize = 16 * MAX_MESSAGE_BYTES as usize;
+/// A message may decode to this many bytes plus [`MAX_EXPANSION`] times its encoded size.
+const DECODED_ALLOWANCE: u64 = 32 << 20;
+const MAX_EXPANSION: u64 = 8;
+/// Limits of another node's response in bytes: encoded, and decoded.
+const MAX_RESPONSE_BYTES: u32 = 64 << 20;
+const MAX_DECODED_RESPONSE_BYTES: u32 = 256 << 20;
+/// How long a call waits for its peer's other calls to release memory.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
+const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits on a message's size and on its number of length-delimited fields, counted down to a given
-/// depth.
+/// Limits on each message of a body.
 #[derive(Debug, Clone, Copy)]
 pub struct DecodeLimits {
-    /// Maximum message size in bytes. Must not exceed [`MAX_BUFFERED_BYTES`].
+    /// The type of the messages.
+    pub message: MessageType,
+    /// Maximum encoded size in bytes.
     pub max_bytes: u32,
-    /// Maximum number of length-delimited fields.
-    pub max_fields: usize,
-    /// Nesting depth down to which fields are counted.
-    pub depth: usize,
+    /// Maximum estimated size in memory, in bytes.
+    pub max_decoded_bytes: u32,
+}
+
+impl DecodeLimits {
+    fn check_length(self, length: usize) -> Result<(), Status> {
+        let limit = self.max_bytes as usize;
+        match length <= limit {
+            true => Ok(()),
+            false => Err(Status::out_of_range(format!("message exceeds the limit of {limit} bytes"))),
+        }
+    }
+
+    /// Returns the decoded size of a message that is within the limits.
+    fn check(self, message: &[u8]) -> Result<u32, Status> {
+        self.check_length(message.len())?;
+        let size = self.message.decoded_size(message);
+        let size = size.ok_or_else(|| Status::invalid_argument("malformed protobuf message"))?;
+        let proportional = DECODED_ALLOWANCE + MAX_EXPANSION * message.len() as u64;
+        match proportional.min(self.max_decoded_bytes.into()) {
+            limit if size <= limit => Ok(size as u32),
+            limit => Err(Status::out_of_range(format!(
+                "message has too many fields; it exceeds the limit of {limit} bytes when decoded"
+            ))),
+        }
+    }
+}
+
+/// One call's share of its peer's memory budget, released when the last clone is dropped.
+///
+/// It never shrinks, because tonic's receive buffer keeps the capacity of the largest message.
+#[derive(Debug, Clone)]
+pub struct Reservation {
+    budget: Arc<Semaphore>,
+    held: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+}
+
+impl Reservation {
+    /// Creates an empty reservation. `budget` has one permit per byte.
+    #[must_use]
+    pub fn new(budget: Arc<Semaphore>) -> Self {
+        Self { budget, held: Arc::default() }
+    }
+
+    fn try_grow_to(&self, bytes: u32) -> bool {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let missing = bytes.saturating_sub(held.as_ref().map_or(0, |own| own.num_permits() as u32));
+        let Ok(more) = Arc::clone(&self.budget).try_acquire_many_owned(missing) else {
+            return false;
+        };
+        match &mut *held {
+            Some(held) => held.merge(more),
+            None => *held = Some(more),
+        }
+        true
+    }
+
+    /// Polls the budget. A queued call would take the permits that earlier calls need to finish.
+    async fn grow_to(&self, bytes: u32) -> Result<(), Status> {
+        let deadline = Instant::now() + RESERVE_TIMEOUT;
+        while !self.try_grow_to(bytes) {
+            if Instant::now() >= deadline {
+                let message = "too many large requests are in progress; try again";
+                return Err(Status::resource_exhausted(message));
+            }
+            tokio::time::sleep(RESERVE_RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
 }
 
 /// Returns the rate limit delay for a message of the given size.
 pub type Pace = Box<dyn Fn(u32) -> Duration + Send>;
 
-/// Wraps a gRPC body so that it yields only complete messages within the limits. Each message holds
-/// permits from `budget` until the next frame is polled.
-pub fn checked(body: Body, parts: DecodeLimits, budget: Arc<Semaphore>, pace: Pace) -> Body {
+/// Wraps a gRPC body so that it yields only complete messages that are within the limits and that
+/// `reservation` covers.
+pub fn checked(body: Body, limits: DecodeLimits, reservation: Reservation, pace: Pace) -> Body {
     let messages = async_stream::try_stream! {
         let (mut pieces, mut buffer) = (BodyStream::new(body), BytesMut::new());
-        let mut taken = None;
+        let mut is_admitted = false;
         loop {
             if let Some([_, length @ ..]) = buffer.first_chunk::<PREFIX_LEN>() {
                 let length = u32::from_be_bytes(*length);
-                if length > parts.max_bytes {
-                    Err(Status::out_of_range(format!("message exceeds the limit of {} bytes", parts.max_bytes)))?;
-                }
-                if taken.is_none() {
+                if !std::mem::replace(&mut is_admitted, true) {
+                    limits.check_length(length as usize)?;
                     pause(pace(length)).await;
-                    taken = budget.acquire_many(length).await.ok();
+                    reservation.grow_to(length).await?;
                 }
                 if let Some(first) = first_message(&buffer) {
-                    if count(first, parts) > parts.max_fields {
-                        Err(Status::out_of_range(format!("message exceeds the limit of {} fields", parts.max_fields)))?;
-                    }
+                    let mut largest = limits.check(first)?;
                     // Batch the other buffered messages into this frame, because receivers close
                     // connections that send many small frames.
                     let (mut whole, mut wait) = (PREFIX_LEN + first.len(), Duration::ZERO);
                     while let Some(next) = first_message(&buffer[whole..])
-                        && next.len() <= parts.max_bytes as usize
-                        && count(next, parts) <= parts.max_fields
+                        && let Ok(size) = limits.check(next)
                     {
-                        (whole, wait) = (whole + PREFIX_LEN + next.len(), wait.max(pace(next.len() as u32)));
+                        largest = largest.max(size);
+                        whole += PREFIX_LEN + next.len();
+                        wait = wait.max(pace(next.len() as u32));
                     }
                     pause(wait).await;
+                    reservation.grow_to(largest).await?;
                     let message = buffer.split_to(whole).freeze();
                     // Reallocate so that the buffer does not keep the capacity of the largest
                     // message.
                     buffer = BytesMut::from(&buffer[..]);
                     yield http_body::Frame::data(message);
-                    taken = None;
+                    is_admitted = false;
                     continue;
                 }
             }
@@ -94,19 +164,16 @@ async fn pause(time: Duration) {
     }
 }
 
-/// Applies decode limits to another node's response to a proxied call at `path`. This protects the
-/// client, which trusts the proxying node.
+/// Applies decode limits to another node's response to a call at `path`.
 #[must_use]
 pub fn checked_response(path: &str, response: Body) -> Body {
-    let limit = Method::lookup(path).ok().and_then(|method| method.field_limit);
-    let (max_fields, depth) = limit.unwrap_or((300_000, 8));
-    let parts = DecodeLimits { max_bytes: MAX_BUFFERED_BYTES as u32, max_fields, depth };
-    let response = checked(
-        response,
-        parts,
-        Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
-        Box::new(|_| Duration::ZERO),
-    );
+    let limits = DecodeLimits {
+        message: MessageType::response(path),
+        max_bytes: MAX_RESPONSE_BYTES,
+        max_decoded_bytes: MAX_DECODED_RESPONSE_BYTES,
+    };
+    let budget = Arc::new(Semaphore::new(MAX_DECODED_RESPONSE_BYTES as usize));
+    let response = checked(response, limits, Reservation::new(budget), Box::new(|_| Duration::ZERO));
     // Report the error in trailers; a body error would only look like a broken connection.
     Body::new(StreamBody::new(BodyStream::new(response).map(|frame| match frame {
         Err(refusal) if refusal.code() == Code::OutOfRange => {
@@ -122,34 +189,6 @@ pub fn checked_response(path: &str, response: Body) -> Body {
     })))
 }
 
-/// Counts length-delimited fields, stopping once the limit is exceeded. Strings are scanned as if
-/// they were messages, which rarely adds much.
-fn count(mut message: &[u8], DecodeLimits { max_bytes, max_fields, depth }: DecodeLimits) -> usize {
-    let mut parts = 0;
-    while depth > 0
-        && parts <= max_fields
-        && let Ok((tag, kind)) = decode_key(&mut message)
-    {
-        if kind != WireType::LengthDelimited {
-            match skip_field(kind, tag, &mut message, DecodeContext::default()) {
-                Ok(()) => continue,
-                Err(_) => break,
-            }
-        }
-        let length =
-            decode_varint(&mut message).ok().and_then(|length| usize::try_from(length).ok());
-        let Some((inner, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
-            break;
-        };
-        parts += 1 + count(
-            inner,
-            DecodeLimits { max_bytes, max_fields: max_fields - parts, depth: depth - 1 },
-        );
-        message = rest;
-    }
-    parts
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -157,53 +196,58 @@ mod tests {
     use prost::bytes::Bytes;
 
     use super::*;
+    use crate::framing::prefixed;
 
-    /// Builds a framed message with one field that contains `parts` empty fields.
-    fn message(parts: u8) -> Vec<u8> {
-        [&[0, 0, 0, 0, 2 + 2 * parts, 0x0a, 2 * parts][..], &[0x12, 0].repeat(parts.into())]
-            .concat()
+    const LIMIT: u32 = 100_000;
+
+    /// Builds a framed request with `count` empty log entries.
+    fn entries(count: usize) -> Bytes {
+        prefixed(&[0x12, 0].repeat(count))
     }
 
-    fn body(bytes: Vec<u8>, budget: &Arc<Semaphore>) -> Body {
-        let whole = Body::new(Full::new(Bytes::from(bytes)));
+    fn body(messages: &[Bytes], budget: &Arc<Semaphore>) -> Body {
+        let message = MessageType::request("/shoal.v1.Dispatcher/PublishLogs");
+        let frame = http_body::Frame::data(Bytes::from(messages.concat()));
+        let frames = futures_util::stream::iter([Ok::<_, Status>(frame)]);
         checked(
-            whole,
-            DecodeLimits { max_bytes: MAX_MESSAGE_BYTES, max_fields: 10, depth: 2 },
-            Arc::clone(budget),
+            Body::new(StreamBody::new(frames.chain(futures_util::stream::pending()))),
+            DecodeLimits { message, max_bytes: LIMIT, max_decoded_bytes: LIMIT },
+            Reservation::new(Arc::clone(budget)),
             Box::new(|_| Duration::ZERO),
         )
     }
 
     #[tokio::test]
-    async fn rejects_request_with_too_many_fields() {
-        let mut body = body(
-            [message(9), message(0), message(10)].concat(),
-            &Arc::new(Semaphore::new(MAX_BUFFERED_BYTES)),
-        );
+    async fn rejects_small_request_with_large_decoded_size() {
+        let messages = [entries(9), entries(0), entries(1000)];
+        let mut body = body(&messages, &Arc::new(Semaphore::new(LIMIT as usize)));
         let together = body.frame().await.unwrap().unwrap().into_data().unwrap();
-        assert_eq!(together, [message(9), message(0)].concat());
-        assert!(body.frame().await.unwrap().is_err());
+        assert_eq!(together, messages[..2].concat());
+        assert_eq!(body.frame().await.unwrap().unwrap_err().code(), Code::OutOfRange);
     }
 
     #[tokio::test]
-    async fn rejects_response_with_too_many_fields() {
-        let response = |path, parts: u32| {
-            let message = [&[0][..], &(2 * parts).to_be_bytes(), &[0x0a, 0].repeat(parts as usize)];
+    async fn rejects_small_response_with_large_decoded_size() {
+        let response = |count| {
             let status = async { Some(Ok(http::HeaderMap::new())) };
-            let body = Full::new(Bytes::from(message.concat())).with_trailers(status);
-            checked_response(path, Body::new(body)).collect()
+            let body = Full::new(prefixed(&[0x0a, 0].repeat(count))).with_trailers(status);
+            checked_response("/shoal.v1.Containers/ListContainers", Body::new(body)).collect()
         };
-        assert!(response("/Containers/Top", 1000).await.unwrap().trailers().is_some());
-        let refused = response("/Containers/Top", 500_000).await.unwrap();
+        assert!(!response(5000).await.unwrap().to_bytes().is_empty());
+        let refused = response(100_000).await.unwrap();
         let status = Status::from_header_map(refused.trailers().unwrap()).unwrap();
         assert!(status.code() == Code::OutOfRange && refused.to_bytes().is_empty());
     }
 
     #[tokio::test]
-    async fn message_waits_for_byte_budget() {
-        let budget = Arc::new(Semaphore::new(30));
-        let [mut first, mut second] = [(); 2].map(|()| body(message(9), &budget));
-        assert!(first.frame().await.is_some() && second.frame().now_or_never().is_none());
-        assert!(first.frame().await.is_none() && second.frame().await.is_some());
+    async fn idle_call_keeps_its_reservation_until_it_ends() {
+        let budget = Arc::new(Semaphore::new(LIMIT as usize));
+        let [mut first, mut second, mut small] =
+            [120, 120, 1].map(|count| body(&[entries(count)], &budget));
+        assert!(first.frame().await.unwrap().is_ok() && first.frame().now_or_never().is_none());
+        assert!(second.frame().now_or_never().is_none());
+        assert!(small.frame().now_or_never().is_some());
+        drop(first);
+        assert!(second.frame().await.unwrap().is_ok());
     }
 }

@@ -47,7 +47,7 @@ const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 
 const BUILDS: &[Method] = &[
-    rpc("Build", Operator, Node).deployer().raw_bytes(),
+    rpc("Build", Operator, Node).deployer(),
     rpc("ListBuildCache", Operator, Node).viewer(),
     rpc("PruneBuildCache", Operator, Node),
 ];
@@ -78,18 +78,18 @@ const CONTAINERS: &[Method] = &[
     rpc("PruneContainers", Operator, Node),
     rpc("DiskUsage", Operator, Node).viewer(),
     rpc("InspectContainer", Operator, Container(Single)).viewer(),
-    rpc("ContainerLogs", Operator, Container(Single)).viewer().raw_bytes(),
-    rpc("AttachContainer", Operator, Container(Header)).deployer().raw_bytes(),
-    rpc("ExecContainer", Operator, Container(Header)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("ContainerLogs", Operator, Container(Single)).viewer(),
+    rpc("AttachContainer", Operator, Container(Header)).deployer(),
+    rpc("ExecContainer", Operator, Container(Header)).deployer().audit(Audit::Always),
     rpc("CreateExec", Operator, Node).audit(Audit::Always),
-    rpc("StartExec", Operator, Node).raw_bytes(),
+    rpc("StartExec", Operator, Node),
     rpc("InspectExec", Operator, Node).idempotent().audit(Audit::Never),
     rpc("ResizeExec", Operator, Node).idempotent().audit(Audit::Never),
     rpc("ResizeContainer", Operator, Container(Single)).idempotent().audit(Audit::Never),
     rpc("GetContainerCounters", Operator, Container(Single)).viewer(),
     rpc("StatContainerPath", Operator, Container(Single)).idempotent(),
     rpc("GetEngineInfo", Operator, Node).viewer(),
-    rpc("ForwardPort", Operator, Container(Header)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("ForwardPort", Operator, Container(Header)).deployer().audit(Audit::Always),
     rpc("TopContainer", Operator, Container(Single)).deployer().audit(Audit::Never),
     rpc("ContainerStats", Operator, FanOut).viewer(),
     rpc("GetNodeNetwork", Operator, Node).viewer(),
@@ -97,17 +97,14 @@ const CONTAINERS: &[Method] = &[
     rpc("CreateNodeNetwork", Operator, Node),
     rpc("RemoveNodeNetwork", Operator, Node),
     rpc("WatchNode", Operator, Node).viewer(),
-    // The response has one path per changed file.
     rpc("DiffContainer", Operator, Container(Single))
         .deployer()
-        .audit(Audit::Never)
-        .max_fields(4_000_000, 2),
+        .audit(Audit::Never),
     rpc("CommitContainer", Operator, Container(Single)),
-    rpc("ExportContainer", Operator, Container(Single)).deployer().audit(Audit::Always).raw_bytes(),
+    rpc("ExportContainer", Operator, Container(Single)).deployer().audit(Audit::Always),
     rpc("CopyFromContainer", Operator, Container(Single))
         .deployer()
-        .audit(Audit::Always)
-        .raw_bytes(),
+        .audit(Audit::Always),
     rpc("CopyToContainer", Operator, Container(Header)).deployer().audit(Audit::Always),
 ];
 
@@ -166,17 +163,15 @@ const CONTROL: &[Method] = &[
 ];
 
 const DISPATCHER: &[Method] = &[
-    // A message can hold thousands of task states, or all volume names.
-    rpc("Session", Permission::Node, Manager).max_fields(200_000, 6),
-    rpc("PublishLogs", Permission::Node, Manager).raw_bytes(),
+    rpc("Session", Permission::Node, Manager),
+    rpc("PublishLogs", Permission::Node, Manager),
     rpc("SetContainerNetworks", Permission::Node, Manager),
     rpc("CreateLocalNetwork", Permission::Node, Manager),
     rpc("RemoveLocalNetwork", Permission::Node, Manager),
     rpc("FindBlob", Permission::Node, Manager),
     rpc("EndSearch", Permission::Node, Manager),
-    // These two requests can list thousands of images.
-    rpc("CheckImages", Permission::Node, Manager).max_fields(30_000, 2),
-    rpc("ReportRemovedImages", Permission::Node, Manager).max_fields(30_000, 2),
+    rpc("CheckImages", Permission::Node, Manager),
+    rpc("ReportRemovedImages", Permission::Node, Manager),
     rpc("ReportVolumeStep", Permission::Node, Manager),
 ];
 
@@ -251,7 +246,7 @@ const SECRETS: &[Method] = &[
     rpc("RemoveSecret", Operator, Leader).deployer(),
 ];
 
-const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local).raw_bytes()];
+const VOLUME_TRANSFER: &[Method] = &[rpc("ReadVolume", Permission::Node, Local)];
 
 const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
@@ -261,8 +256,8 @@ const VOLUMES: &[Method] = &[
     rpc("InspectVolume", Operator, Node).viewer(),
     rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),
-    rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always).raw_bytes(),
-    rpc("ImportVolume", Operator, Node).deployer().raw_bytes(),
+    rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always),
+    rpc("ImportVolume", Operator, Node).deployer(),
     rpc("GetVolumeProgress", Operator, Node).viewer(),
 ];
 
@@ -283,7 +278,6 @@ const fn rpc(name: &'static str, permission: Permission, route: Route) -> Method
         route,
         outlives_client,
         is_idempotent: false,
-        field_limit: None,
     }
 }
 
@@ -311,14 +305,5 @@ impl Method {
     /// Marks a long call that changes nothing, and is useless without its client.
     const fn cancel_on_disconnect(self) -> Self {
         Self { outlives_client: false, ..self }
-    }
-
-    const fn max_fields(self, count: usize, depth: usize) -> Self {
-        Self { field_limit: Some((count, depth)), ..self }
-    }
-
-    /// Marks messages that carry arbitrary bytes, which must not be counted as nested fields.
-    const fn raw_bytes(self) -> Self {
-        self.max_fields(1000, 1)
     }
 }
