@@ -53,6 +53,8 @@ const READ_CONSISTENCY_KEY: &str = "shoal-read";
 const STALE: &str = "stale";
 /// How long a request waits for a node to report a recent change, such as a new volume.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the removal of a network, secret or config waits for the tasks of removed services.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The control API service. Clones share their state.
 #[derive(Clone)]
@@ -132,6 +134,36 @@ impl Api {
     async fn await_report(&self, is_reported: impl Fn(&Store) -> bool) {
         let _ =
             tokio::time::timeout(REPORT_TIMEOUT, self.shared.raft.store_until(is_reported)).await;
+    }
+
+    /// Waits for the removal of the services that `users` names, if all of them are being removed.
+    /// Clients remove a network or secret right after its services, while their tasks still stop.
+    async fn await_removed_users(&self, users: impl FnOnce(&Store) -> Vec<String>) {
+        let raft = &self.shared.raft;
+        let users = users(&raft.store());
+        let removing = |store: &Store| {
+            let services = users.iter().filter_map(|name| store.service_by_name(name));
+            services.filter(|service| service.removing).count()
+        };
+        if removing(&raft.store()) == users.len() {
+            let removed = raft.store_until(|store| removing(store) == 0);
+            let _ = tokio::time::timeout(REMOVAL_TIMEOUT, removed).await;
+        }
+    }
+
+    /// Applies the stack label of the object that `changes` writes. Labels of other users than
+    /// admins have no effect.
+    fn join_labeled_stack(
+        &self,
+        store: &Store,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<(), Status> {
+        if self.user.as_ref().is_some_and(|user| !user.is_admin()) {
+            return Ok(());
+        }
+        shoal_core::deploy::join_labeled_stack(store, context, changes)
+            .map_err(error::deploy_status)
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.

@@ -195,6 +195,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 node: update.node.clone(),
                 availability,
                 accept_impact,
+                version: 0,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
                 role: update.role.map(|role| match role {

@@ -147,7 +147,10 @@ impl Control {
                 _ => {}
             }
             // A stack that is being removed releases its payloads in batches.
-            if let Event::Put { old: Some(Object::Payload(old)), .. } = event {
+            // An implicit stack is deleted with its last object.
+            if let Event::Put { old: Some(Object::Payload(old)), .. }
+            | Event::Deleted(Object::Payload(old)) = event
+            {
                 self.stacks.extend(old.stack);
             }
             let object = match event {

@@ -3,6 +3,7 @@
 
 mod conflicts;
 mod error;
+mod implicit_stack;
 mod label;
 mod network_attachments;
 mod network_mode;
@@ -19,6 +20,7 @@ mod volume;
 mod writers;
 
 pub use error::DeployError;
+pub use implicit_stack::join_labeled_stack;
 pub use label::STACK_LABEL;
 pub(crate) use label::STACK_LABELS;
 pub use network_attachments::lan_port_warning;

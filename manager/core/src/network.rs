@@ -16,7 +16,8 @@ use crate::allocator;
 use crate::clock_random::Context;
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;
-use crate::store::{Changes, Container, Key, Network, Object, Store};
+use crate::secrets_configs::is_implicit;
+use crate::store::{Changes, Container, Key, Network, Object, Stack, Store};
 
 /// An invalid field in a network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -218,12 +219,27 @@ pub fn remove(
     Ok(())
 }
 
+/// Returns the stack of `network` if that stack has no other network, service, secret or config.
+#[must_use]
+pub fn emptied_stack<'a>(store: &'a Store, network: &Network) -> Option<&'a Arc<Stack>> {
+    let has_more = store.users(Key::Stack(network.stack?)).any(|member| match member {
+        Key::Service(_) => true,
+        Key::Network(id) => id != network.id,
+        Key::Payload(id) => store.payload(id).is_some_and(|one| !is_implicit(one.kind())),
+        _ => false,
+    });
+    store.stack(network.stack?).filter(|_| !has_more)
+}
+
 /// Checks that an operator may remove the network.
 fn check_removable(store: &Store, network: &Network) -> Result<(), NetworkError> {
     let name = network.spec.name.clone();
     let stack = network.stack.and_then(|stack| store.stack(stack));
     // A network that its stack no longer declares is only kept for rollbacks and may be removed.
-    if let Some(stack) = stack.filter(|stack| stack.declares(network)) {
+    // `docker stack rm` removes a stack's services and then its networks.
+    if let Some(stack) = stack.filter(|stack| stack.declares(network))
+        && store.stack_services(stack.id).any(|service| !service.removing)
+    {
         return Err(NetworkError::OwnedByStack { name, stack: stack.spec.name.clone() });
     }
     let users = users(store, network);

@@ -49,7 +49,7 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
 #[must_use]
 pub fn service(store: &Store, service: &Service) -> v1::Service {
     let revisions = store.revisions(service.id).map(|revision| (&**revision).into()).collect();
-    v1::Service { revisions, ..with_ipv6_vips(store, service.into()) }
+    v1::Service { revisions, ..with_vip_details(store, service.into()) }
 }
 
 /// Converts a task, adding its IPv6 addresses.
@@ -67,9 +67,11 @@ pub fn task(store: &Store, task: &Task, omit_spec: bool) -> v1::Task {
     v1::Task { spec, networks: networks.collect(), ..Task::wire_without_spec(task) }
 }
 
-fn with_ipv6_vips(store: &Store, mut service: v1::Service) -> v1::Service {
+fn with_vip_details(store: &Store, mut service: v1::Service) -> v1::Service {
     for vip in &mut service.vips {
         let network = vip.network_id.parse().ok().and_then(|id| store.network(id));
+        let subnet = network.and_then(|network| network.subnet);
+        vip.prefix_length = subnet.map_or(0, |subnet| subnet.prefix_len().into());
         let address = vip.address.parse().ok();
         let ipv6 = network.zip(address).and_then(|(network, address)| network.ipv6_for(address));
         vip.address6 = ipv6.map(|ipv6| ipv6.to_string()).unwrap_or_default();
@@ -80,7 +82,7 @@ fn with_ipv6_vips(store: &Store, mut service: v1::Service) -> v1::Service {
 /// Converts a service, adding its task counts and IPv6 VIPs.
 #[must_use]
 pub fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
-    let shown = with_ipv6_vips(store, service.into());
+    let shown = with_vip_details(store, service.into());
     ServiceSummary { service: Some(shown), counts: Some(counts(store, service)) }
 }
 

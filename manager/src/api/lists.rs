@@ -100,10 +100,14 @@ pub(super) fn tasks(
     let page = Page::parse(request.page_size, &request.page_token)?;
     let scope =
         Scope::parse(store, &request.stack, &request.service, &request.node).map_err(not_found)?;
+    // A full ID restricts the scan to the task's service.
+    let owner =
+        request.id_prefix.parse().ok().and_then(|id| store.task(id)).map(|task| task.service);
     // Sort service by service, so that a page does not cost as much as the whole listing.
     let first_service = page.after.split(SEPARATOR).next().unwrap_or_default();
     let services = store.services().filter(|service| {
         service.spec.name.as_str() >= first_service
+            && owner.is_none_or(|owner| owner == service.id)
             && service.spec.name.starts_with(&request.name_prefix)
     });
     let services = sorted(services.map(|service| (service.spec.name.clone(), service)));
@@ -127,7 +131,8 @@ fn matches_task(request: &v1::ListTasksRequest, service: &Service, task: &Task) 
         has_label(&service.spec.labels, selector)
             || task.spec.container.as_ref().is_some_and(|spec| has_label(&spec.labels, selector))
     };
-    allows(&request.states, task.status.state)
+    (request.id_prefix.is_empty() || task.id.to_string().starts_with(&request.id_prefix))
+        && allows(&request.states, task.status.state)
         && allows(&request.desired_states, task.desired.into())
         && request.labels.iter().all(has)
 }

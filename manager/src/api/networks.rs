@@ -90,7 +90,10 @@ impl Api {
             request.spec.ok_or_else(|| Status::invalid_argument("the request has no spec"))?;
         let (id, store) = self
             .change(|store, context, changes| {
-                network::create(store, spec.clone(), context, changes).map_err(to_status)
+                let id =
+                    network::create(store, spec.clone(), context, changes).map_err(to_status)?;
+                self.join_labeled_stack(store, context, changes)?;
+                Ok(id)
             })
             .await?;
         let network = store.network(id).map(|network| (&**network).into());
@@ -101,10 +104,20 @@ impl Api {
         &self,
         request: RemoveNetworkRequest,
     ) -> Result<RemoveNetworkResponse, Status> {
+        self.await_removed_users(|store| {
+            let found = lookup::network(store, &request.network);
+            found.map(|network| network::users(store, network)).unwrap_or_default()
+        })
+        .await;
         let (name, _) = self
-            .change(|store, _, changes| {
+            .change(|store, context, changes| {
                 let network = lookup::network(store, &request.network).map_err(not_found)?;
                 network::remove(store, network, changes).map_err(to_status)?;
+                if let Some(stack) =
+                    network::emptied_stack(store, network).filter(|stack| !stack.is_implicit())
+                {
+                    shoal_core::deploy::remove_stack(stack, context, changes);
+                }
                 Ok(network.spec.name.clone())
             })
             .await?;

@@ -75,6 +75,10 @@ impl Api {
         let (id, store) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
+                if ![0, node.meta.version].contains(&request.version) {
+                    let name = &node.spec.name;
+                    return Err(Status::aborted(format!("node {name} has changed; try again")));
+                }
                 node::update(store, node, &update, context, changes).map_err(to_status)?;
                 if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
                     volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;

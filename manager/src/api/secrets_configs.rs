@@ -90,7 +90,10 @@ impl Api {
         data: &[u8],
     ) -> Result<String, Status> {
         let created = self.change(|store, context, changes| {
-            secrets_configs::create(store, spec.clone(), data, context, changes).map_err(to_status)
+            let id = secrets_configs::create(store, spec.clone(), data, context, changes)
+                .map_err(to_status)?;
+            self.join_labeled_stack(store, context, changes)?;
+            Ok(id)
         });
         Ok(created.await?.0.to_string())
     }
@@ -115,6 +118,11 @@ impl Api {
         kind: PayloadKind,
         name: &str,
     ) -> Result<String, Status> {
+        self.await_removed_users(|store| {
+            let found = secrets_configs::find(store, kind, name);
+            found.map(|one| secrets_configs::users(store, kind, &one.spec.name)).unwrap_or_default()
+        })
+        .await;
         let removed = self.change(|store, _, changes| {
             secrets_configs::remove(store, kind, name, changes).map_err(to_status)
         });

@@ -28,6 +28,7 @@ impl Api {
             .change(|store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
                 let id = created.map_err(deploy_status)?;
+                self.join_labeled_stack(store, context, changes)?;
                 registry_auth::set_for_service(
                     store,
                     &spec.name,
@@ -59,6 +60,7 @@ impl Api {
                 spec.mode = spec.mode.filter(|mode| mode.mode.is_some()).or(service.spec.mode);
                 deploy::update_service(store, service, version, spec, context, changes)
                     .map_err(deploy_status)?;
+                self.join_labeled_stack(store, context, changes)?;
                 registry_auth::set_for_service(
                     store,
                     &service.spec.name,

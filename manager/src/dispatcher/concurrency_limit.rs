@@ -104,11 +104,16 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let caller: Caller = (request.extensions().get().copied(), request.uri().path().to_owned());
-        let limits = DecodeLimits { message: MessageType::request(&caller.1), max_bytes: MAX_MESSAGE_BYTES, max_decoded_bytes: MAX_DECODED_BYTES };
- let traffic = Traffic::of(&caller.1);
+        let limits = DecodeLimits {
+            message: MessageType::request(&caller.1),
+            max_bytes: MAX_MESSAGE_BYTES,
+            max_decoded_bytes: MAX_DECODED_BYTES,
+        };
+        let traffic = Traffic::of(&caller.1);
         let is_logs = traffic == Traffic::Logs;
         let pace = self.pace(caller.0, is_logs);
-        let memory = Reservation::new(self.bytes.semaphore_for((caller.0, traffic), MAX_RESERVED_BYTES));
+        let memory =
+            Reservation::new(self.bytes.semaphore_for((caller.0, traffic), MAX_RESERVED_BYTES));
         let semaphore =
             self.calls.semaphore_for(caller, if is_logs { LOGS.1 } else { MAX_CONCURRENT_CALLS });
         let request = request.map(|body| decode::checked(body, limits, memory.clone(), pace));

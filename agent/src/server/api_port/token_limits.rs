@@ -11,8 +11,8 @@ use hyper::body::Frame;
 use shoal_rpc::client::Transport;
 use shoal_rpc::limit::concurrency::{ConcurrencyLimiter, bytes_with_permit};
 use shoal_rpc::limit::decode::{DecodeLimits, Reservation, checked};
-use shoal_rpc::limit::schema::MessageType;
 use shoal_rpc::limit::quota::{Permit, Quota};
+use shoal_rpc::limit::schema::MessageType;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
@@ -52,8 +52,12 @@ impl TokenLimits {
             Status::resource_exhausted("too many concurrent calls; close the unused streams")
         })?;
         let budget = self.request_bytes.semaphore_for(token.clone(), MAX_RESERVED_BYTES as usize);
-let memory = Reservation::new(budget);
-let limits = DecodeLimits { message: MessageType::request(request.uri().path()), max_bytes: MAX_REQUEST_BYTES, max_decoded_bytes: MAX_RESERVED_BYTES / 2 };
+        let memory = Reservation::new(budget);
+        let limits = DecodeLimits {
+            message: MessageType::request(request.uri().path()),
+            max_bytes: MAX_REQUEST_BYTES,
+            max_decoded_bytes: MAX_RESERVED_BYTES / 2,
+        };
         let request =
             request.map(|body| checked(body, limits, memory.clone(), Box::new(|_| Duration::ZERO)));
         let response = api.send(request).await;

@@ -21,7 +21,8 @@ pub enum DeployError {
          one node only; add \"x-shoal-replicas: shared\" (one node, one volume) or \
          \"x-shoal-replicas: separate\" (a volume per replica) to the volume in the compose file, \
          or pass --volume-replicas shared|separate to deploy or scale, or add \
-         volume-replicas=shared|separate to --mount"
+         volume-replicas=shared|separate to --mount; with the Docker CLI, set x-shoal-replicas as \
+         a label of the volume"
     )]
     ReplicasUndecided {
         /// The service.

@@ -39,8 +39,7 @@ fn rival_stack(store: &Store, stack: &str, name: &str) -> Option<String> {
     has_stack_prefix(name, stack).then(|| rival.to_owned())
 }
 
-/// Checks that external volumes exist, and that new mount options would not hide the data in a
-/// plain local volume.
+/// Checks that external volumes exist, then calls [`check_conflicts`].
 pub(super) fn check(
     store: &Store,
     old: Option<&Stack>,
@@ -49,6 +48,15 @@ pub(super) fn check(
     if let Some(missing) = missing_volume(store, spec) {
         return Err(DeployError::ExternalVolume { name: missing.name.clone() });
     }
+    check_conflicts(store, old, spec)
+}
+
+/// Checks that no volume takes the name of another stack's volume or hides existing data.
+pub(super) fn check_conflicts(
+    store: &Store,
+    old: Option<&Stack>,
+    spec: &StackSpec,
+) -> Result<(), DeployError> {
     for volume in &spec.volumes {
         let is_new =
             !old.iter().flat_map(|old| &old.spec.volumes).any(|one| one.name == volume.name);

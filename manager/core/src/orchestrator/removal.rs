@@ -51,13 +51,20 @@ pub(super) fn reconcile_service(
 }
 
 /// Tears down a stack marked for removal: its services, then its networks, then the stack itself.
-/// For other stacks, deletes unused networks that are no longer declared.
+/// Deletes an empty implicit stack. For other stacks,
+/// deletes unused networks that are no longer declared.
 pub(super) fn reconcile_stack(
     store: &Store,
     stack: &Stack,
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
+    if stack.is_implicit() && !stack.removing {
+        if store.users(Key::Stack(stack.id)).next().is_none() {
+            changes.delete(&Object::from(stack.clone()));
+        }
+        return;
+    }
     let services: Vec<&Arc<Service>> = store.stack_services(stack.id).collect();
     if stack.removing {
         for service in next_to_remove(&services).filter(|service| !service.removing) {

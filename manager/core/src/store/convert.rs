@@ -116,7 +116,7 @@ impl From<&Vip> for v1::Vip {
             network_id: vip.network.to_string(),
             address: vip.address.to_string(),
             stable: vip.stable,
-            address6: String::new(),
+            ..Self::default()
         }
     }
 }

@@ -594,7 +594,7 @@ pub struct Stack {
     pub meta: Meta,
     /// The most recently deployed spec.
     pub spec: Arc<StackSpec>,
-    /// Number of the latest revision, starting at 1.
+    /// Number of the latest revision, starting at 1, or 0 for an implicit stack.
     pub revision: u64,
     /// Whether the stack is being removed. It is deleted after its services.
     pub removing: bool,

@@ -43,7 +43,9 @@ impl DecodeLimits {
         let limit = self.max_bytes as usize;
         match length <= limit {
             true => Ok(()),
-            false => Err(Status::out_of_range(format!("message exceeds the limit of {limit} bytes"))),
+            false => {
+                Err(Status::out_of_range(format!("message exceeds the limit of {limit} bytes")))
+            }
         }
     }
 
@@ -173,7 +175,8 @@ pub fn checked_response(path: &str, response: Body) -> Body {
         max_decoded_bytes: MAX_DECODED_RESPONSE_BYTES,
     };
     let budget = Arc::new(Semaphore::new(MAX_DECODED_RESPONSE_BYTES as usize));
-    let response = checked(response, limits, Reservation::new(budget), Box::new(|_| Duration::ZERO));
+    let response =
+        checked(response, limits, Reservation::new(budget), Box::new(|_| Duration::ZERO));
     // Report the error in trailers; a body error would only look like a broken connection.
     Body::new(StreamBody::new(BodyStream::new(response).map(|frame| match frame {
         Err(refusal) if refusal.code() == Code::OutOfRange => {

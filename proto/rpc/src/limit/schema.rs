@@ -188,7 +188,7 @@ impl MessageType {
         let Some(position) = self.0 else { return Some(0) };
         let (fields, mut total, mut previous) = (&SCHEMA.layouts[position], 0, 0);
         while !message.is_empty() {
- let (number, content) = next_field(&mut message)?;
+            let (number, content) = next_field(&mut message)?;
             let Some(field) = fields.iter().find(|field| field.number == number) else { continue };
             let is_first = std::mem::replace(&mut previous, number) != number;
             let capacity = match (is_first, field.is_map) {
@@ -224,9 +224,7 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{
-        ListTasksResponse, LogEntry, PublishLogsRequest, StreamCursor, Task,
-    };
+    use shoal_proto::v1::{ListTasksResponse, LogEntry, PublishLogsRequest, StreamCursor, Task};
 
     use super::*;
 

@@ -97,14 +97,10 @@ const CONTAINERS: &[Method] = &[
     rpc("CreateNodeNetwork", Operator, Node),
     rpc("RemoveNodeNetwork", Operator, Node),
     rpc("WatchNode", Operator, Node).viewer(),
-    rpc("DiffContainer", Operator, Container(Single))
-        .deployer()
-        .audit(Audit::Never),
+    rpc("DiffContainer", Operator, Container(Single)).deployer().audit(Audit::Never),
     rpc("CommitContainer", Operator, Container(Single)),
     rpc("ExportContainer", Operator, Container(Single)).deployer().audit(Audit::Always),
-    rpc("CopyFromContainer", Operator, Container(Single))
-        .deployer()
-        .audit(Audit::Always),
+    rpc("CopyFromContainer", Operator, Container(Single)).deployer().audit(Audit::Always),
     rpc("CopyToContainer", Operator, Container(Header)).deployer().audit(Audit::Always),
 ];
 

@@ -1,0 +1,105 @@
+//! Stacks that clients assemble object by object, as `docker stack deploy` does.
+//!
+//! An implicit stack is created with the first object that has its label, and deleted with the last.
+//! A deploy of a whole stack of that name turns it into an ordinary stack.
+
+use std::sync::Arc;
+
+use shoal_proto::StackId;
+use shoal_proto::v1::{MountType, PayloadKind, StackSpec, StackVolume};
+
+use super::{DeployError, STACK_LABEL, volume};
+use crate::clock_random::Context;
+use crate::name::is_name;
+use crate::store::{Changes, Meta, Object, Service, Stack, Store};
+use crate::volume::mounts;
+
+impl Stack {
+    /// Returns whether the stack exists only because objects are labeled with its name.
+    #[must_use]
+    pub fn is_implicit(&self) -> bool {
+        self.revision == 0
+    }
+}
+
+/// Returns the stack that `object` should join, or that a service already belongs to.
+fn labeled_stack(store: &Store, object: &Object) -> Option<String> {
+    let labels = match object {
+        Object::Service(service) if service.stack.is_some() => {
+            return Some(store.stack(service.stack?)?.spec.name.clone());
+        }
+        _ if store.object(object.key()).is_some() => return None,
+        Object::Service(service) => &service.spec.labels,
+        Object::Network(network) => &network.spec.labels,
+        Object::Payload(one) if matches!(one.kind(), PayloadKind::Secret | PayloadKind::Config) => {
+            &one.spec.labels
+        }
+        _ => return None,
+    };
+    labels.get(STACK_LABEL).filter(|name| is_name(name)).cloned()
+}
+
+/// Adds the service, network, secret or config that `changes` creates to the stack that its label
+/// names. Also records the volumes of a new or updated service in its implicit stack.
+///
+/// # Errors
+/// Fails if the stack is being removed, or if a volume conflicts with existing data.
+pub fn join_labeled_stack(
+    store: &Store,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), DeployError> {
+    let found = changes.objects_mut().find_map(|one| Some((labeled_stack(store, one)?, one)));
+    let Some((name, object)) = found else { return Ok(()) };
+    let old = store.stack_by_name(&name).map(|old| &**old);
+    let mut stack = old.cloned().unwrap_or_else(|| Stack {
+        id: StackId::from_random(context.bits()),
+        meta: Meta::default(),
+        spec: Arc::new(StackSpec { name: name.clone(), ..StackSpec::default() }),
+        revision: 0,
+        removing: false,
+    });
+    if stack.removing {
+        return Err(DeployError::Removing { name });
+    }
+    match object {
+        Object::Service(service) => {
+            let service = Arc::make_mut(service);
+            if service.stack.replace(stack.id).is_none()
+                && let Some(short) = service.spec.name.strip_prefix(&format!("{name}_"))
+                && !short.is_empty()
+            {
+                service.short_name = short.into();
+            }
+            if stack.is_implicit() {
+                declare_volumes(Arc::make_mut(&mut stack.spec), service);
+                volume::check_conflicts(store, old, &stack.spec)?;
+            }
+        }
+        // An ordinary stack would delete the network at once, because it does not declare it.
+        Object::Network(one) if stack.is_implicit() => Arc::make_mut(one).stack = Some(stack.id),
+        Object::Payload(one) => Arc::make_mut(one).stack = Some(stack.id),
+        _ => {}
+    }
+    if old != Some(&stack) {
+        changes.put(context, stack);
+    }
+    Ok(())
+}
+
+/// Declares the named volumes of `service`. Volumes without the stack's label are external.
+fn declare_volumes(stack: &mut StackSpec, service: &Service) {
+    let named = mounts::of_service(service)
+        .filter(|mount| mount.r#type() == MountType::Volume && !mount.source.is_empty());
+    for mount in named {
+        let options = mount.volume.clone();
+        let options = options.filter(|own| own.labels.get(STACK_LABEL) == Some(&stack.name));
+        let name = mount.source.clone();
+        let key = name.strip_prefix(&format!("{}_", stack.name)).unwrap_or(&name).to_owned();
+        let new = StackVolume { key, name, external: options.is_none(), options, backup: None };
+        match stack.volumes.iter_mut().find(|old| old.name == new.name) {
+            Some(old) => *old = new,
+            None => stack.volumes.push(new),
+        }
+    }
+}
