@@ -100,6 +100,12 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
+impl From<axum::Error> for ApiError {
+    fn from(error: axum::Error) -> Self {
+        Self::bad_request(format!("cannot read the request body: {error}"))
+    }
+}
+
 impl From<FilterError> for ApiError {
     fn from(error: FilterError) -> Self {
         match error {

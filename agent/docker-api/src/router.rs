@@ -19,12 +19,18 @@ impl DockerApi {
     /// Creates a handler that has the permissions of `transport`.
     #[must_use]
     pub fn new(transport: Transport) -> Self {
+        let transport = crate::cancellation::cancel_on_drop(transport);
         let router = Router::new()
             .merge(crate::build::routes())
             .merge(crate::containers::routes())
+            .merge(crate::files::routes())
             .merge(crate::images::routes())
+            .merge(crate::logs::routes())
             .merge(crate::networks::routes())
+            .merge(crate::stats::routes())
+            .merge(crate::stdio::routes())
             .merge(crate::swarm::routes())
+            .merge(crate::system::routes())
             .merge(crate::volumes::routes())
             .fallback(unknown_endpoint)
             .method_not_allowed_fallback(unknown_endpoint);

@@ -1,7 +1,91 @@
 //! The HTTP/1.1 server on a Unix socket.
 
-use shoal_rpc::client::Transport;
-use tokio::net::UnixListener;
+mod hijack;
+mod peer;
 
-/// Serves the Docker Engine API with the permissions of `transport`.
-pub async fn serve(_listener: UnixListener, _transport: Transport) {}
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures_util::FutureExt as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use shoal_rpc::client::Transport;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+pub(crate) use self::hijack::{Hijack, RawConnection};
+use self::peer::Peer;
+use crate::DockerApi;
+
+/// Maximum number of connections per socket. `docker stats` opens one for each container.
+const MAX_CONNECTIONS: usize = 2048;
+/// Maximum size of a connection's buffers, and therefore of a request's headers.
+const MAX_BUFFER_BYTES: usize = 128 << 10;
+/// Delay after `accept(2)` fails.
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Serves the Docker Engine API with the permissions of `transport`. Never returns. Dropping the
+/// future closes all connections.
+pub async fn serve(listener: UnixListener, transport: Transport) {
+    // A socket that no client uses needs no routing table.
+    let mut api = None;
+    let mut connections = JoinSet::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                let api = api.get_or_insert_with(|| DockerApi::new(transport.clone())).clone();
+                connections.spawn(async move {
+                    if let Err(error) = serve_connection(stream, api).await {
+                        tracing::debug!(%error, "Docker API connection failed");
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a Docker API connection");
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+async fn serve_connection(stream: UnixStream, api: DockerApi) -> io::Result<()> {
+    let peer = Peer::new(&stream)?;
+    let (hijacker, mut hijacks) = mpsc::channel(1);
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        let (api, hijacker) = (api.clone(), hijacker.clone());
+        let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
+        async move {
+            let mut response = api.handle(request.map(Body::new)).await;
+            if let Some(hijack) = Hijack::take(&mut response) {
+                let _ = hijacker.send((hijack, is_upgrade)).await;
+                // hyper must not write a response.
+                std::future::pending::<()>().await;
+            }
+            Ok::<_, Infallible>(response)
+        }
+        .boxed()
+    });
+    let mut connection = http1::Builder::new()
+        .half_close(true)
+        .title_case_headers(true)
+        .max_buf_size(MAX_BUFFER_BYTES)
+        .serve_connection(TokioIo::new(stream), service);
+    let (hijack, is_upgrade) = tokio::select! {
+        biased;
+        served = &mut connection => return served.map_err(io::Error::other),
+        Some(hijack) = hijacks.recv() => hijack,
+        () = peer.closed() => return Ok(()),
+    };
+    drop(peer);
+    let parts = connection.into_parts();
+    hijack.run(parts.io.into_inner(), parts.read_buf, is_upgrade).await
+}

@@ -20432,7 +20432,8 @@ pub struct AttachHeader {
     #[prost(bool, tag = "3")]
     pub start: bool,
     /// If the standalone container is not running, attach when another call starts it. The stream ends
-    /// without an exit code if that start fails or the container is removed.
+    /// without an exit code if that start fails or the container is removed. Ending the request stream
+    /// detaches the client after its input has been delivered.
     #[prost(bool, tag = "100")]
     pub await_start: bool,
 }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::{FromRequest, Request};
+use futures_util::StreamExt as _;
 use http::StatusCode;
-use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::Semaphore;
 
 use super::lenient::Lenient;
 use crate::error::{ApiError, Result};
@@ -16,6 +18,10 @@ const MAX_BYTES: usize = 4 << 20;
 /// Maximum number of values. A parsed value takes far more memory than its two bytes of JSON.
 const MAX_VALUES: usize = 200_000;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Size above which a body needs a permit from [`LARGE_BODIES`].
+const MAX_SMALL_BYTES: usize = 64 << 10;
+/// Bounds the memory that incomplete bodies take on all sockets together.
+static LARGE_BODIES: Semaphore = Semaphore::const_new(16);
 
 /// A parsed JSON body. An empty body is `null`.
 #[derive(Debug)]
@@ -77,19 +83,24 @@ impl<S: Sync> FromRequest<S> for Document {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self> {
-        let body = Limited::new(request.into_body(), MAX_BYTES).collect();
-        match tokio::time::timeout(BODY_TIMEOUT, body).await {
-            Ok(Ok(body)) => Self::parse(&body.to_bytes()),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-            Ok(Err(error)) => {
-                Err(ApiError::bad_request(format!("cannot read the request body: {error}")))
-            }
-            Err(_) => Err(ApiError::new(
-                StatusCode::REQUEST_TIMEOUT,
-                "timed out reading the request body",
-            )),
+        tokio::time::timeout(BODY_TIMEOUT, read(request.into_body())).await.map_err(|_| {
+            ApiError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
+        })?
+    }
+}
+
+async fn read(body: Body) -> Result<Document> {
+    let (mut chunks, mut json, mut permit) = (body.into_data_stream(), Vec::new(), None);
+    while let Some(chunk) = chunks.next().await {
+        json.extend_from_slice(&chunk?);
+        if json.len() > MAX_BYTES {
+            return Err(too_large());
+        }
+        if json.len() > MAX_SMALL_BYTES && permit.is_none() {
+            permit = LARGE_BODIES.acquire().await.ok();
         }
     }
+    Document::parse(&json)
 }
 
 impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {

@@ -14,7 +14,7 @@ use crate::error::ApiError;
 pub(crate) fn upload(
     body: Body,
 ) -> (BoxStream<'static, Vec<u8>>, impl Future<Output = ApiError> + Send + 'static) {
-    let (fail, failed) = oneshot::channel();
+    let (fail, failed) = oneshot::channel::<axum::Error>();
     let chunks = async_stream::stream! {
         let mut body = body.into_data_stream();
         let error = loop {
@@ -29,7 +29,7 @@ pub(crate) fn upload(
     };
     let failure = async move {
         match failed.await {
-            Ok(error) => ApiError::bad_request(format!("cannot read the request body: {error}")),
+            Ok(error) => ApiError::from(error),
             Err(_) => std::future::pending().await,
         }
     };

@@ -173,7 +173,7 @@ async fn try_run(client: &mut Client, args: Run) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Removes an `--rm` container that failed to start. Auto-removal happens only on exit.
+/// Removes an `--rm` container that failed to start.
 async fn discard(client: &mut Client, id: &str) {
     let request = shoal_proto::v1::RemoveContainerRequest {
         container: id.to_owned(),
@@ -186,11 +186,15 @@ async fn discard(client: &mut Client, id: &str) {
 
 /// Returns the Docker-compatible exit code of a container that failed to start.
 async fn exit_code_of(client: &mut Client, id: &str) -> u8 {
-    let Ok(found) = inspect_container(&mut client.containers, id).await else {
-        return EXIT_AGENT_ERROR;
+    let code = match inspect_container(&mut client.containers, id).await {
+        Ok(found) => found.summary.and_then(|summary| summary.state).unwrap_or_default().exit_code,
+        // The agent has removed an `--rm` container, but remembers its exit code.
+        Err(status) if status.code() == tonic::Code::NotFound => {
+            super::reattach::exit_code(&mut client.containers, id, true).await.unwrap_or_default()
+        }
+        Err(_) => 0,
     };
-    let state = found.summary.and_then(|summary| summary.state).unwrap_or_default();
-    u8::try_from(state.exit_code).ok().filter(|code| *code != 0).unwrap_or(EXIT_AGENT_ERROR)
+    u8::try_from(code).ok().filter(|code| *code != 0).unwrap_or(EXIT_AGENT_ERROR)
 }
 
 pub(super) async fn attach_to(

@@ -223,6 +223,7 @@ async fn attach_awaiting_start(
     input: impl Stream<Item = ConsoleInput> + Send + 'static,
 ) -> OpStream<AttachResponse> {
     let exit = container.next_exit();
+    let input = input.chain(tokio_stream::once(ConsoleInput::Detach));
     let console = standalone.attach_at_start(container, stdin);
     let output = async move {
         let (reader, writer) = console.await?;

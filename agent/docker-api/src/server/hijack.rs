@@ -1,0 +1,70 @@
+//! Takes a connection over from HTTP for attach and exec.
+//!
+//! hyper's upgrades are not sufficient, because dockerd also hijacks the connection after a `200`
+//! response if the request has no `Upgrade` header.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
+
+use super::Peer;
+
+/// How long output is held back for the client to read the response headers.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection whose response headers have been sent.
+pub(crate) struct RawConnection {
+    pub(crate) stream: UnixStream,
+    /// Input that arrived together with the request.
+    pub(crate) early_input: Bytes,
+    pub(crate) peer: Peer,
+}
+
+/// A response that passes the connection to `session`.
+pub(crate) struct Hijack {
+    pub(crate) content_type: &'static str,
+    pub(crate) session: Box<dyn FnOnce(RawConnection) -> BoxFuture<'static, ()> + Send>,
+}
+
+/// The response extension that carries a [`Hijack`], which is neither `Clone` nor `Sync`.
+type Slot = Arc<Mutex<Option<Hijack>>>;
+
+impl IntoResponse for Hijack {
+    fn into_response(self) -> Response {
+        axum::Extension(Slot::new(Mutex::new(Some(self)))).into_response()
+    }
+}
+
+impl Hijack {
+    pub(super) fn take(response: &mut Response) -> Option<Self> {
+        response.extensions_mut().remove::<Slot>()?.lock().take()
+    }
+
+    pub(super) async fn run(
+        self,
+        mut stream: UnixStream,
+        early_input: Bytes,
+        is_upgrade: bool,
+    ) -> io::Result<()> {
+        let status = match is_upgrade {
+            true => "101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp",
+            false => "200 OK",
+        };
+        let head = format!("HTTP/1.1 {status}\r\nContent-Type: {}\r\n\r\n", self.content_type);
+        let peer = Peer::new(&stream)?;
+        peer.next_edge().await;
+        stream.write_all(head.as_bytes()).await?;
+        // docker-py reads the headers through a buffer and the stream from the bare socket, so it
+        // loses output that arrives together with the headers.
+        let _ = tokio::time::timeout(HEADER_READ_TIMEOUT, peer.next_edge()).await;
+        (self.session)(RawConnection { stream, early_input, peer }).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+//! Streams the node's events and, on a manager, the cluster's.
+
+use std::time::SystemTime;
+
+use axum::extract::State;
+use axum::response::Response;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, stream};
+use shoal_docker::event;
+use shoal_proto::api::time::{system_time, timestamp};
+use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
+
+use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::Query;
+use crate::response::json_lines;
+
+pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<Response> {
+    let filters = query.filters_with(event::parse_filter)?;
+    let (since, until) = (query.time("since")?, query.time("until")?);
+    if since.zip(until).is_some_and(|(since, until)| system_time(&since) > system_time(&until)) {
+        return Err(ApiError::bad_request("`since` cannot be after `until`"));
+    }
+    // As in Docker, `until` alone includes past events.
+    let since = since.or(until.map(|_| Default::default()));
+    let request = WatchHistoryRequest { since, until, after: 0 };
+    let now = SystemTime::now();
+    let local = api.client.containers.watch_node(request).await?.into_inner();
+    let mut entries =
+        local.filter_map(|entry| std::future::ready(entry.ok().map(with_docker_ids))).boxed();
+    if !event::is_all_local(&filters) {
+        // The cluster's stream opens after the response has started, and must not miss anything.
+        let request = WatchHistoryRequest { since: since.or(Some(timestamp(now))), ..request };
+        entries = stream::select(entries, crate::swarm::events(&mut api, request)).boxed();
+    }
+    entries = entries
+        .filter(move |entry| std::future::ready(event::matches_filters(&filters, entry)))
+        .boxed();
+    if until.is_some_and(|until| system_time(&until) <= now) {
+        entries = sorted(entries).await;
+    }
+    Ok(json_lines(entries.map(|entry| Ok(event::document(&entry).to_json()))))
+}
+
+fn with_docker_ids(mut entry: HistoryEntry) -> HistoryEntry {
+    let container = match entry.kind.as_str() {
+        "container" => Some(&mut entry.id),
+        _ => entry
+            .attributes
+            .iter_mut()
+            .find(|one| one.name == "container")
+            .map(|one| &mut one.value),
+    };
+    if let Some(id) = container {
+        *id = shoal_proto::docker_id(id);
+    }
+    entry
+}
+
+/// Sorts past events by time. Both event logs are bounded.
+async fn sorted(mut entries: BoxStream<'static, HistoryEntry>) -> BoxStream<'static, HistoryEntry> {
+    let mut all = Vec::new();
+    while let Some(entry) = entries.next().await {
+        all.push(entry);
+    }
+    all.sort_by_key(|entry| entry.time.as_ref().map(system_time));
+    stream::iter(all).boxed()
+}

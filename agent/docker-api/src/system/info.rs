@@ -1,0 +1,126 @@
+//! Describes the engine and its host.
+
+use axum::extract::State;
+use serde_json::{Value, json};
+use shoal_proto::spec::log;
+use shoal_proto::v1;
+use shoal_proto::v1::ContainerStatus;
+
+use crate::Api;
+use crate::error::Result;
+use crate::response::Json;
+use crate::version::{ApiVersion, ENGINE_VERSION};
+
+async fn engine(api: &mut Api) -> Result<v1::GetEngineInfoResponse> {
+    Ok(api.client.containers.get_engine_info(v1::GetEngineInfoRequest {}).await?.into_inner())
+}
+
+/// Combines the fields of JSON objects.
+fn merge<const N: usize>(objects: [Value; N]) -> Value {
+    let fields = objects.into_iter().filter_map(|object| match object {
+        Value::Object(fields) => Some(fields),
+        _ => None,
+    });
+    fields.flatten().collect()
+}
+
+pub(super) async fn version(State(mut api): State<Api>) -> Result<Json<Value>> {
+    let host = engine(&mut api).await?.description.unwrap_or_default();
+    let details = json!({
+        "ApiVersion": ApiVersion::MAX.to_string(),
+        "MinAPIVersion": ApiVersion::MIN.to_string(),
+        "Os": "linux",
+        "Arch": host.platform.unwrap_or_default().architecture,
+        "KernelVersion": host.kernel_version,
+        "GitCommit": "",
+        "GoVersion": "",
+        "BuildTime": "",
+    });
+    let engine = merge([details.clone(), json!({ "Experimental": "false" })]);
+    let product = json!({
+        "Platform": { "Name": "Shoal" },
+        "Version": ENGINE_VERSION,
+        "Components": [
+            { "Name": "Engine", "Version": ENGINE_VERSION, "Details": engine },
+            { "Name": "Shoal", "Version": host.agent_version },
+        ],
+    });
+    Ok(Json(merge([product, details])))
+}
+
+pub(super) async fn info(State(mut api): State<Api>) -> Result<Json<Value>> {
+    let host = host(engine(&mut api).await?);
+    let counts = counts(&mut api).await?;
+    let swarm = crate::swarm::info(&mut api).await;
+    Ok(Json(merge([host, counts, features(), json!({ "Swarm": swarm })])))
+}
+
+async fn counts(api: &mut Api) -> Result<Value> {
+    let request = v1::ListContainersRequest { all: true, ..Default::default() };
+    let containers = api.client.containers.list_containers(request).await?.into_inner().containers;
+    let images = api.client.images.list_images(v1::ListImagesRequest::default()).await?;
+    let count = |status: ContainerStatus| {
+        let states = containers.iter().filter_map(|container| container.state.as_ref());
+        states.filter(|state| state.status() == status).count()
+    };
+    let (running, paused) = (count(ContainerStatus::Running), count(ContainerStatus::Paused));
+    Ok(json!({
+        "Containers": containers.len(),
+        "ContainersRunning": running,
+        "ContainersPaused": paused,
+        "ContainersStopped": containers.len() - running - paused,
+        "Images": images.get_ref().images.len(),
+    }))
+}
+
+fn host(engine: v1::GetEngineInfoResponse) -> Value {
+    let host = engine.description.unwrap_or_default();
+    let resources = host.resources.unwrap_or_default();
+    let labels = host.labels.iter().map(|(name, value)| format!("{name}={value}"));
+    let security = engine.security_features.iter().map(|name| format!("name={name}"));
+    json!({
+        "ID": engine.node_id,
+        "Name": engine.node_name,
+        "Labels": labels.collect::<Value>(),
+        "KernelVersion": host.kernel_version,
+        "OperatingSystem": host.operating_system,
+        "OSType": "linux",
+        "Architecture": std::env::consts::ARCH,
+        "NCPU": resources.nano_cpus / 1_000_000_000,
+        "MemTotal": resources.memory_bytes,
+        "DockerRootDir": engine.data_dir,
+        "LoggingDriver": host.log_driver,
+        "CgroupVersion": if engine.cgroups == "v2" { "2" } else { "1" },
+        "SecurityOptions": security.collect::<Value>(),
+        "SystemTime": jiff::Timestamp::now().to_string(),
+    })
+}
+
+/// Returns the fields that are the same on every node.
+fn features() -> Value {
+    // Older clients print a warning for each of these that is false.
+    let supported = "MemoryLimit SwapLimit CpuCfsPeriod CpuCfsQuota CPUShares CPUSet PidsLimit \
+        OomKillDisable IPv4Forwarding BridgeNfIptables BridgeNfIp6tables";
+    let engine = json!({
+        "ServerVersion": ENGINE_VERSION,
+        // With `overlay2`, cAdvisor would look for dockerd's files in the data directory.
+        "Driver": "overlayfs",
+        "DriverStatus": [],
+        "CgroupDriver": "cgroupfs",
+        "Plugins": {
+            "Volume": ["local"],
+            "Network": ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"],
+            "Authorization": [],
+            "Log": log::DRIVERS,
+        },
+        "IndexServerAddress": "https://index.docker.io/v1/",
+        "RegistryConfig": { "InsecureRegistryCIDRs": [], "IndexConfigs": {}, "Mirrors": [] },
+        "Runtimes": { "shoal": {} },
+        "DefaultRuntime": "shoal",
+        "LiveRestoreEnabled": true,
+        "ExperimentalBuild": false,
+        "Debug": false,
+        "Warnings": [],
+    });
+    merge([engine, supported.split(' ').map(|name| (name, true)).collect()])
+}
