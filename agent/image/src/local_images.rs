@@ -3,10 +3,12 @@
 pub(crate) mod evict;
 pub(crate) mod registry_blobs;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use serde_json::Value;
+use shoal_proto::spec::label::matches_labels;
 
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
@@ -134,26 +136,21 @@ impl ImageStore {
         })
         .await
     }
-}
 
-impl ImageStore {
-    /// Lists the images that have all of `labels`, given as `NAME` or `NAME=VALUE`.
+    /// Lists all images with their labels, newest first. An unreadable config has no labels.
     ///
     /// # Errors
     ///
-    /// Fails if an image config cannot be read.
-    pub async fn labelled(&self, labels: Vec<String>) -> Result<Vec<ImageSummary>, ImageError> {
-        self.blocking("", move |inner| {
-            let options = PruneOptions { labels, ..PruneOptions::default() };
-            inner.catalog.with_locked(|index| {
-                let mut found = Vec::new();
-                for image in index.summaries() {
-                    if options.matches_labels(&inner.content.read_blob(&image.id)?) {
-                        found.push(image);
-                    }
-                }
-                Ok(found)
-            })
+    /// Fails if the operation is interrupted.
+    pub async fn list_with_labels(
+        &self,
+    ) -> Result<Vec<(ImageSummary, BTreeMap<String, String>)>, ImageError> {
+        self.blocking("the image list", |inner| {
+            let with_labels = |image: ImageSummary| {
+                let config = inner.content.read_blob(&image.id).unwrap_or_default();
+                (image, labels(&config))
+            };
+            Ok(inner.catalog.current().summaries().into_iter().map(with_labels).collect())
         })
         .await
     }
@@ -219,8 +216,11 @@ impl PruneOptions {
     }
 
     fn matches_labels(&self, config: &[u8]) -> bool {
-        let config: Value = serde_json::from_slice(config).unwrap_or_default();
-        let labels = serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default();
-        shoal_proto::spec::label::matches_labels(&labels, &self.labels, &self.without_labels)
+        matches_labels(&labels(config), &self.labels, &self.without_labels)
     }
+}
+
+fn labels(config: &[u8]) -> BTreeMap<String, String> {
+    let config: Value = serde_json::from_slice(config).unwrap_or_default();
+    serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default()
 }

@@ -22,6 +22,7 @@ pub(crate) mod peer_denylist;
 #[cfg(test)]
 pub(crate) mod power_loss_tests;
 pub(crate) mod pull_metrics;
+mod repair;
 mod retained_layers;
 mod snapshot;
 mod staging;
@@ -226,6 +227,22 @@ impl ImageStore {
     #[must_use]
     pub fn pulled_at(&self, name: &Reference) -> Option<SystemTime> {
         self.inner.catalog.current().pulled(name)
+    }
+
+    /// Returns the size in bytes of a stored manifest or index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the document cannot be read.
+    pub async fn document_size(&self, digest: Digest) -> Result<u64, ImageError> {
+        let read = move |inner: &Arc<Inner>| inner.content.read_blob(&digest);
+        Ok(self.blocking("a manifest", read).await?.len() as u64)
+    }
+
+    /// Returns the number of snapshots that are based on an image.
+    #[must_use]
+    pub fn user_count(&self, image: &Digest) -> usize {
+        self.inner.content.users(image).len()
     }
 
     /// Lists all images, newest first.

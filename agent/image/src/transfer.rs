@@ -3,6 +3,7 @@
 //! May depend on every module of this crate except `build`.
 
 mod create_index;
+mod inspect;
 pub(crate) mod pull;
 pub(crate) mod push;
 pub(crate) mod resolve;

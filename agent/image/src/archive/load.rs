@@ -387,7 +387,7 @@ impl ArchivedImage {
         }
         let _lease = Lease::new(store, diff_ids.clone());
         for ((path, blob), diff_id) in self.layers.drain(..).zip(diff_ids) {
-            if store.content.layer_blob(&diff_id).is_none() {
+            if store.content.needs_layer(&diff_id) {
                 let file = files.find(&path).ok_or_else(|| LoadError::Missing(excerpt(&path)))?;
                 store_layer(
                     store,

@@ -134,7 +134,8 @@ impl Inner {
         documents: impl IntoIterator<Item = &'a (Digest, Bytes)>,
     ) -> Result<(), ImageError> {
         for (digest, bytes) in documents {
-            if !self.content.has_blob(digest) {
+            let is_intact = || self.content.read_blob(digest).is_ok_and(|stored| *bytes == stored);
+            if !(self.content.has_blob(digest) && is_intact()) {
                 self.content.write_blob(digest, bytes)?;
             }
         }

@@ -62,6 +62,8 @@ pub(super) struct Layer {
     /// Whether the layer was built locally, so that its blob can be regenerated from its files (see
     /// `built_layers`).
     pub(super) is_built: bool,
+    /// Whether verification has found damage since the store was opened (see `repair`).
+    pub(super) is_damaged: bool,
     /// The time until which the layer is kept even if it is unreferenced (see `retained_layers`).
     pub(super) retain_until: Option<Instant>,
 }
@@ -72,6 +74,12 @@ pub(crate) struct LayerBlob {
     pub(crate) digest: Digest,
     pub(crate) size: u64,
     pub(crate) compression: Compression,
+}
+
+impl From<&Unpacked> for LayerBlob {
+    fn from(layer: &Unpacked) -> Self {
+        Self { digest: layer.blob.clone(), size: layer.blob_size, compression: layer.compression }
+    }
 }
 
 /// The contents of `layer.json`.
@@ -365,11 +373,7 @@ impl Content {
         staging: &Staging,
     ) -> Result<(), ImageError> {
         let (diff_id, size) = (unpacked.diff_id.clone(), unpacked.content);
-        let blob = LayerBlob {
-            digest: unpacked.blob.clone(),
-            size: unpacked.blob_size,
-            compression: unpacked.compression,
-        };
+        let blob = LayerBlob::from(unpacked);
         let path = staging.path().join("layer.json");
         let description =
             Description { diff_id: diff_id.clone(), size, blob: blob.clone(), is_built: false };
@@ -389,7 +393,7 @@ impl Content {
         let number = self.number();
         let target = self.layout.layer(number);
         fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
-        layers.insert(diff_id, Layer { number, size, blob, is_built: false, retain_until: None });
+        layers.insert(diff_id, Layer { number, size, blob, is_built: false, is_damaged: false, retain_until: None });
         Ok(())
     }
 
@@ -477,6 +481,6 @@ fn load_layer(layout: &Layout, number: u64) -> Result<Option<(Digest, Layer)>, I
     let described = described.filter(|_| files.is_dir());
     Ok(described.map(|Description { diff_id, size, blob, is_built }| {
         let retain_until = retained_layers::load_deadline(&layout.layer(number));
-        (diff_id, Layer { number, size, blob, is_built, retain_until })
+        (diff_id, Layer { number, size, blob, is_built, is_damaged: false, retain_until })
     }))
 }

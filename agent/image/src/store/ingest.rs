@@ -102,8 +102,15 @@ impl StagedLayer {
     /// both.
     pub(crate) fn commit(self, content: &Content) -> Result<Unpacked, ImageError> {
         let Self { layer, files, blob } = self;
-        content.commit_blob(&layer.blob, &blob.path().join("blob"))?;
-        content.commit_layer(&layer, &files)?;
+        let archive = blob.path().join("blob");
+        if content.is_damaged(&layer.diff_id) {
+            let replaced = content.replace_layer(&layer, files.path(), &archive);
+            let root = content.layout().root();
+            replaced.map_err(|error| ImageError::io("replace a damaged layer in", root, error))?;
+        } else {
+            content.commit_blob(&layer.blob, &archive)?;
+            content.commit_layer(&layer, &files)?;
+        }
         Ok(layer)
     }
 }

@@ -54,7 +54,6 @@ impl ImageStore {
                     }
                 }
                 for layer in record.layers.iter().filter(|layer| seen.insert((*layer).clone())) {
-                    stop.check().map_err(|_| ImageError::Interrupted(layer.to_string()))?;
                     found.extend(store.verify_layer(layer, &stop)?);
                 }
                 let damage = |reason| Damage { image: id.clone(), reason };
@@ -67,8 +66,20 @@ impl ImageStore {
 }
 
 impl Inner {
-    /// Verifies a layer and returns a description of any corruption.
-    fn verify_layer(
+    /// Verifies a layer, records the result and returns a description of any corruption.
+    pub(super) fn verify_layer(
+        &self,
+        diff_id: &Digest,
+        stop: &CancelToken,
+    ) -> Result<Option<String>, ImageError> {
+        let damage = self.find_damage(diff_id, stop)?;
+        // A canceled read looks like damage.
+        stop.check().map_err(|_| ImageError::Interrupted(diff_id.to_string()))?;
+        self.content.set_damaged(diff_id, damage.is_some());
+        Ok(damage)
+    }
+
+    fn find_damage(
         &self,
         diff_id: &Digest,
         stop: &CancelToken,
@@ -82,7 +93,7 @@ impl Inner {
             // A locally built layer has no blob, so verify it by packing its files.
             let same = self.open_layer(diff_id, &blob).map(drop);
             return match same {
-                Err(ImageError::ContentMissing { .. }) => Ok(Some(format!(
+                Err(ImageError::ContentMissing { .. } | ImageError::Pack(_)) => Ok(Some(format!(
                     "the files of layer {diff_id} have changed since it was built"
                 ))),
                 same => same.map(|()| None),
@@ -93,12 +104,16 @@ impl Inner {
             diff_id: Some(diff_id.clone()),
             stop: stop.clone(),
         };
+        let archive = self.content.layout().blob(&blob.digest);
         let unpacked = match receive_file(
             &self.content,
-            &self.content.layout().blob(&blob.digest),
+            &archive,
             expected,
         ) {
             Ok(unpacked) => unpacked,
+            Err(IngestError::Other(ImageError::Io { path, source, .. })) if path == archive => {
+                return Ok(Some(format!("the archive of layer {diff_id}: {source}")));
+            }
             Err(IngestError::Other(error)) => return Err(error),
             Err(IngestError::Content(error)) => {
                 return Ok(Some(format!("the archive of layer {diff_id}: {error}")));

@@ -237,14 +237,17 @@ async fn pull(
     Ok(id)
 }
 
-/// Returns the local image for a digest reference, in which case no registry request is needed.
+/// Returns the intact local image for a digest reference, which needs no registry request.
 fn find_local_by_digest(
     store: &Inner,
     reference: &Reference,
     platform: &Platform,
 ) -> Option<(Digest, Digest)> {
     let digest = reference.digest()?;
-    Some((store.catalog.current().variant(reference, platform)?, digest.clone()))
+    let index = store.catalog.current();
+    let id = index.variant(reference, platform)?;
+    let is_damaged = index.images.get(&id)?.layers.iter().any(|one| store.content.is_damaged(one));
+    (!is_damaged).then(|| (id, digest.clone()))
 }
 
 /// Resolves the reference to the manifest for `platform`.

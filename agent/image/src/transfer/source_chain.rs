@@ -151,7 +151,7 @@ impl SourceChain {
         at_registry: impl Future<Output = Result<Fetched, RegistryError>>,
     ) -> Result<Fetched, ImageError> {
         let to_fetched = |bytes| Fetched { digest: digest.clone(), content_type: None, bytes };
-        if let Some(bytes) = self.read_local(digest).await? {
+        if let Some(bytes) = self.read_local(digest).await {
             return Ok(to_fetched(bytes));
         }
         let Some(search) = self.search(digest) else { return Ok(at_registry.await?) };
@@ -170,14 +170,15 @@ impl SourceChain {
         Ok(fetched)
     }
 
-    /// Reads a document from the local store, if present.
-    async fn read_local(&self, digest: &Digest) -> Result<Option<Bytes>, ImageError> {
+    /// Reads a document from the local store, if it is present and intact.
+    async fn read_local(&self, digest: &Digest) -> Option<Bytes> {
         if !self.store.content.has_blob(digest) {
-            return Ok(None);
+            return None;
         }
         let wanted = digest.clone();
         let read = move |store: &Arc<Inner>| store.content.read_blob(&wanted);
-        Ok(Some(self.store.blocking(digest.as_str(), read).await?.into()))
+        let bytes = self.store.blocking(digest.as_str(), read).await.ok()?;
+        digest.matches(&bytes).then(|| bytes.into())
     }
 
     /// Stores a document early so that peers can fetch it during the pull.

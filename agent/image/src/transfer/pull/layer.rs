@@ -34,7 +34,7 @@ pub(super) async fn fetch(
 ) -> Result<(), ImageError> {
     let mut corrupt_attempts = 0;
     loop {
-        if store.content.layer_blob(diff_id).is_some() {
+        if !store.content.needs_layer(diff_id) {
             row.counter().set(LayerState::Exists);
             return Ok(());
         }
