@@ -1,9 +1,94 @@
-//! Build endpoints.
+//! The classic build protocol, served by Shoal's builder.
+//!
+//! The context is passed on unread. The builder decompresses and extracts it as untrusted input.
+
+mod options;
+mod output;
 
 use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::post;
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _};
+use http::HeaderMap;
+use serde_json::{Value, json};
+use shoal_proto::v1::build_request::Request as Part;
+use shoal_proto::v1::{BuildRequest, BuildSpec, ContextArchive, PruneBuildCacheRequest};
 
+use self::output::BuildOutput;
 use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::{Query, until_filter, upload};
+use crate::response::{Json, progress, started};
 
 pub(crate) fn routes() -> Router<Api> {
+    let cancel = || async {
+        ApiError::unsupported("canceling a build by its ID", "close the build's connection")
+    };
     Router::new()
+        .route("/build", post(build))
+        .route("/build/cancel", post(cancel))
+        .route("/build/prune", post(prune))
+}
+
+async fn build(
+    State(mut api): State<Api>,
+    query: Query,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response> {
+    let (chunks, truncated) = upload(body);
+    let requests = requests(options::spec(&query, &headers)?, chunks);
+    // The builder reports nothing until it has the whole context and a valid Dockerfile.
+    let mut updates = tokio::select! {
+        updates = async { started(api.client.builds.build(requests).await).await } => updates?,
+        error = truncated => return Err(error),
+    };
+    let mut output = BuildOutput::new(query.flag("q"));
+    Ok(progress(async_stream::try_stream! {
+        while let Some(update) = updates.next().await {
+            for message in output.messages(update?) {
+                yield message;
+            }
+        }
+    }))
+}
+
+fn requests(
+    spec: BuildSpec,
+    chunks: BoxStream<'static, Vec<u8>>,
+) -> impl Stream<Item = BuildRequest> + Send + 'static {
+    let archive = |data: Vec<u8>| {
+        let chunk = ContextArchive { context: String::new(), data: data.into() };
+        BuildRequest { request: Some(Part::Archive(chunk)) }
+    };
+    async_stream::stream! {
+        yield BuildRequest { request: Some(Part::Spec(spec)) };
+        for await data in chunks {
+            // An empty chunk ends the archive.
+            if !data.is_empty() {
+                yield archive(data);
+            }
+        }
+        yield archive(Vec::new());
+    }
+}
+
+async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
+    if query.flag("min-free-space") {
+        return Err(ApiError::unsupported("min-free-space", "use --keep-storage"));
+    }
+    let mut keep_bytes: u64 = 0;
+    for name in ["keep-storage", "reserved-space", "max-used-space"] {
+        keep_bytes = keep_bytes.max(query.parse(name)?.unwrap_or(0));
+    }
+    let mut filters = query.filters(&["until", "unused-for"])?;
+    // `unused-for` is the former name of `until`.
+    filters.iter_mut().for_each(|filter| filter.key = "until");
+    let until = until_filter(&filters)?;
+    let request = PruneBuildCacheRequest { all: query.flag("all"), until, keep_bytes };
+    let pruned = api.client.builds.prune_build_cache(request).await?.into_inner();
+    Ok(Json(json!({ "CachesDeleted": pruned.removed, "SpaceReclaimed": pruned.freed_bytes })))
 }

@@ -4,10 +4,12 @@
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tonic::{Status, Streaming};
 
 use crate::error::{ApiError, Result};
 
@@ -27,6 +29,15 @@ fn json_line(value: &impl Serialize) -> Result<Vec<u8>> {
     let mut line = serde_json::to_vec(value).map_err(ApiError::internal)?;
     line.push(b'\n');
     Ok(line)
+}
+
+/// Waits for the first message of a streaming call, so that an early error becomes an HTTP status.
+pub(crate) async fn started<T: Send + 'static>(
+    call: Result<tonic::Response<Streaming<T>>, Status>,
+) -> Result<BoxStream<'static, Result<T, Status>>, Status> {
+    let mut messages = call?.into_inner();
+    let first = messages.message().await?;
+    Ok(stream::iter(first.map(Ok)).chain(messages).boxed())
 }
 
 /// Sends the headers immediately, then the chunks. An error aborts the connection, so that the

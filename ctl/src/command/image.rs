@@ -173,6 +173,9 @@ async fn verify(client: &mut Client, images: Vec<String>) -> anyhow::Result<Exit
     for damage in &damages {
         output::line(format!("{}: {}", short_id(&damage.image, false), damage.reason))?;
     }
+    if !damages.is_empty() {
+        output::note("To repair an image, pull or load it again, then restart its containers.");
+    }
     Ok(if damages.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -247,17 +250,12 @@ pub(super) fn short_id(id: &str, no_trunc: bool) -> String {
 
 pub(super) async fn ls(client: &mut Client, args: Ls) -> anyhow::Result<ExitCode> {
     let node = all_nodes::selector(args.all_nodes);
-    let request = ListImagesRequest { node, ..ListImagesRequest::default() };
-    let listed = client.images.list_images(request.clone()).await?.into_inner();
+    let details = args.filter.iter().any(|filter| filter.key == "label");
+    let request = ListImagesRequest { node, details, ..ListImagesRequest::default() };
+    let listed = client.images.list_images(request).await?.into_inner();
     let mut images = listed.images;
     let named = args.name.clone().map(|value| Filter { key: filter::REFERENCE, value });
     filter::retain_matching(&args.filter, &mut images)?;
-    let labels = filter::labels(&args.filter);
-    if !labels.is_empty() {
-        let request = ListImagesRequest { labels, ..request };
-        let labelled = client.images.list_images(request).await?.into_inner().images;
-        images.retain(|image| labelled.iter().any(|one| one.id == image.id));
-    }
     filter::retain_matching(named.as_slice(), &mut images)?;
     // Sort by tag, with untagged images last.
     images.sort_by(|one, two| {

@@ -114,18 +114,24 @@ pub fn parse_bool(value: &str) -> Option<bool> {
 
 /// Matches `text` against a glob pattern. `*` and `?` do not match a slash.
 pub fn wildcard(pattern: &str, text: &str) -> bool {
-    let Some(first) = pattern.chars().next() else { return text.is_empty() };
-    let rest = &pattern[first.len_utf8()..];
-    match (first, text.chars().next()) {
-        ('*', Some(next)) if next != '/' => {
-            wildcard(rest, text) || wildcard(pattern, &text[next.len_utf8()..])
+    let text: Vec<char> = text.chars().collect();
+    // `matched[n]` is whether the pattern so far matches the first n characters. Backtracking
+    // would let a client's pattern take exponential time.
+    let mut matched: Vec<bool> = (0..=text.len()).map(|length| length == 0).collect();
+    for symbol in pattern.chars() {
+        if symbol != '*' {
+            matched.rotate_right(1);
+            matched[0] = false;
         }
-        ('*', _) => wildcard(rest, text),
-        (first, Some(next)) if first == next || (first == '?' && next != '/') => {
-            wildcard(rest, &text[next.len_utf8()..])
+        for (index, &next) in text.iter().enumerate() {
+            match symbol {
+                '*' => matched[index + 1] |= matched[index] && next != '/',
+                '?' => matched[index + 1] &= next != '/',
+                _ => matched[index + 1] &= next == symbol,
+            }
         }
-        _ => false,
     }
+    matched[text.len()]
 }
 
 #[cfg(test)]
@@ -170,6 +176,7 @@ mod tests {
             ("*", "a/b", false),
             ("ab", "abc", false),
             ("*c", "abcbc", true),
+            ("************************b", "aaaaaaaaaaaaaaaaaaaaaaaa", false),
         ] {
             assert_eq!(wildcard(pattern, text), expected, "{pattern} {text}");
         }

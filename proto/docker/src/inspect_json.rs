@@ -8,7 +8,7 @@ mod network_volume;
 
 pub use cluster::{node, payload, service, task};
 pub use container::container;
-pub use image::image;
+pub use image::{image, image_summary};
 pub use network_volume::{network, node_network, volume};
 
 use shoal_proto::{ProtoDuration, Timestamp};

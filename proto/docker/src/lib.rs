@@ -4,6 +4,7 @@
 //! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
 //! - [`filter`] implements the `--filter` options of Docker's listings.
 //! - [`event`], [`top`] and [`detach_keys`] implement the formats of those features.
+//! - [`history`] lists an image's build steps.
 //! - [`status`] derives the states that listings display and filters match.
 //!
 //! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on
@@ -12,6 +13,7 @@
 pub mod detach_keys;
 pub mod event;
 pub mod filter;
+pub mod history;
 pub mod inspect_json;
 pub mod status;
 mod template_value;

@@ -106,6 +106,20 @@ fn invalid(name: &str, value: &str) -> ApiError {
     ApiError::bad_request(format!("invalid value {value:?} for the parameter {name:?}"))
 }
 
+/// Returns the values of the filters with `key`.
+pub(crate) fn filter_values(filters: &[Filter], key: &str) -> Vec<String> {
+    filters.iter().filter(|filter| filter.key == key).map(|filter| filter.value.clone()).collect()
+}
+
+/// Returns the time of the `until` filter, if there is one.
+pub(crate) fn until_filter(filters: &[Filter]) -> Result<Option<Timestamp>> {
+    match filter_values(filters, "until").as_slice() {
+        [] => Ok(None),
+        [value] => parse_time(value).map(Some).ok_or_else(|| invalid("until", value)),
+        _ => Err(ApiError::bad_request("more than one until filter specified")),
+    }
+}
+
 /// Parses Unix seconds with an optional fraction, an RFC 3339 time, a date or time in UTC, or a
 /// duration before now such as `10m`.
 pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {

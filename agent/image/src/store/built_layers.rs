@@ -232,7 +232,8 @@ impl Content {
         let moved = fs::rename(files, staging.path().join("fs"));
         moved.map_err(|error| ImageError::io("move", files, error))?;
         let blob = LayerBlob { digest: name.clone(), size: 0, compression: Compression::None };
-        let layer = Layer { number, size: 0, blob, is_built: true, is_damaged: false, retain_until: None };
+        let layer =
+            Layer { number, size: 0, blob, is_built: true, is_damaged: false, retain_until: None };
         write_description(staging.path(), name, &layer)?;
         let target = self.layout().layer(number);
         let mut state = self.state();
@@ -257,7 +258,8 @@ impl Content {
         }
         let blob =
             LayerBlob { digest: diff_id.clone(), size: length, compression: Compression::None };
-        let layer = Layer { number, size, blob, is_built: true, is_damaged: false, retain_until: None };
+        let layer =
+            Layer { number, size, blob, is_built: true, is_damaged: false, retain_until: None };
         write_description(&self.layout().layer(layer.number), diff_id, &layer)?;
         state.layers.insert(diff_id.clone(), layer);
         Ok(())

@@ -393,7 +393,10 @@ impl Content {
         let number = self.number();
         let target = self.layout.layer(number);
         fs::rename(staging.path(), &target).map_err(|e| ImageError::io("create", &target, e))?;
-        layers.insert(diff_id, Layer { number, size, blob, is_built: false, is_damaged: false, retain_until: None });
+        layers.insert(
+            diff_id,
+            Layer { number, size, blob, is_built: false, is_damaged: false, retain_until: None },
+        );
         Ok(())
     }
 

@@ -29,7 +29,8 @@ impl ImageStore {
         let Some(record) = index.by_reference(image).and_then(|id| index.images.get(&id)) else {
             return;
         };
-        let (name, layers, stop) = (image.familiar(), record.layers.clone(), CancelToken::default());
+        let (name, layers, stop) =
+            (image.familiar(), record.layers.clone(), CancelToken::default());
         let _waiting = stop.drop_guard();
         let checked = self.blocking(&name, move |store| {
             let _lease = Lease::new(store, layers.clone());

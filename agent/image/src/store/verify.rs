@@ -105,11 +105,7 @@ impl Inner {
             stop: stop.clone(),
         };
         let archive = self.content.layout().blob(&blob.digest);
-        let unpacked = match receive_file(
-            &self.content,
-            &archive,
-            expected,
-        ) {
+        let unpacked = match receive_file(&self.content, &archive, expected) {
             Ok(unpacked) => unpacked,
             Err(IngestError::Other(ImageError::Io { path, source, .. })) if path == archive => {
                 return Ok(Some(format!("the archive of layer {diff_id}: {source}")));

@@ -36,6 +36,13 @@ impl Images for ImagesApi {
         reply(self.ops.resolve_image(request.into_inner()).await)
     }
 
+    async fn inspect_remote_image(
+        &self,
+        request: Request<v1::InspectRemoteImageRequest>,
+    ) -> Reply<v1::InspectRemoteImageResponse> {
+        reply(self.ops.inspect_remote_image(request.into_inner()).await)
+    }
+
     type PullImageStream = ResponseStream<v1::PullImageProgress>;
 
     async fn pull_image(

@@ -2,8 +2,8 @@
 
 use std::io::ErrorKind;
 
-use shoal_image::ImageError;
 use shoal_image::build::BuildError;
+use shoal_image::{ImageError, RegistryError};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::ErrorReason::{InUse, NameInUse, NotFound, NotRunning, Paused};
 use shoal_runtime::{ArchiveError, RuntimeError};
@@ -101,13 +101,23 @@ fn image(error: &ImageError, message: String) -> Status {
         ImageError::NotFound(name) => {
             Status::not_found(message).with_object(NotFound, "image", name)
         }
-        ImageError::Instruction(_) | ImageError::TagRequired(_) | ImageError::Load(_) => {
-            Status::invalid_argument(message)
-        }
+        ImageError::Reference(_)
+        | ImageError::Instruction(_)
+        | ImageError::TagRequired(_)
+        | ImageError::Load(_) => Status::invalid_argument(message),
         ImageError::InUse { image, .. } => {
             Status::failed_precondition(message).with_object(InUse, "image", image)
         }
-        ImageError::NoManager => Status::failed_precondition(message),
+        ImageError::Registry(error) | ImageError::Unavailable(error) => match error {
+            RegistryError::NotFound { .. } => Status::not_found(message),
+            RegistryError::Denied { .. } | RegistryError::BadCredentials { .. } => {
+                Status::permission_denied(message)
+            }
+            _ => Status::unknown(message),
+        },
+        ImageError::NoManager | ImageError::SeveralNames { .. } => {
+            Status::failed_precondition(message)
+        }
         _ => Status::unknown(message),
     }
 }

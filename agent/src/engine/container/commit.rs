@@ -5,11 +5,13 @@ use serde_json::{Map, Value, json};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{ContainerSpec, HealthCheck, PortSpec};
 
-/// Returns the new image's configuration as JSON. `image` is the base image's configuration.
+/// Returns the new image's configuration as JSON. `image` is the base image's configuration, and
+/// `overrides` take precedence over the container's options.
 pub(crate) fn configuration(
     image: &str,
     spec: &ContainerSpec,
     ports: &[PortSpec],
+    overrides: Map<String, Value>,
 ) -> Result<String, serde_json::Error> {
     let mut document: Map<String, Value> = match image {
         "" => Map::new(),
@@ -36,7 +38,7 @@ pub(crate) fn configuration(
     if let Some(check) = spec.healthcheck.as_ref().filter(|check| !check.test.is_empty()) {
         set("Healthcheck", health_check(check));
     }
-    let env = environment(&run, spec);
+    let env = environment(&run, &spec.env);
     run.insert("Env".to_owned(), env.into());
     let ports = ports
         .iter()
@@ -47,8 +49,32 @@ pub(crate) fn configuration(
     for (name, entries) in [("Labels", labels.collect()), ("ExposedPorts", ports.collect())] {
         add(&mut run, name, entries);
     }
+    apply_overrides(&mut run, overrides)?;
     document.insert("config".to_owned(), run.into());
     serde_json::to_string(&document)
+}
+
+/// Merges maps and the environment, and replaces other settings. Null and "" change nothing.
+fn apply_overrides(
+    run: &mut Map<String, Value>,
+    overrides: Map<String, Value>,
+) -> Result<(), serde_json::Error> {
+    // As in a Dockerfile, a new entrypoint does not inherit the command.
+    if overrides.get("Entrypoint").is_some_and(|words| words.get(0).is_some()) {
+        run.remove("Cmd");
+    }
+    for (name, value) in overrides {
+        match value {
+            value if value.is_null() || value == "" => {}
+            Value::Object(entries) => add(run, &name, entries.into_iter().collect()),
+            value if name == "Env" => {
+                let env = environment(run, &serde_json::from_value::<Vec<String>>(value)?);
+                run.insert(name, env.into());
+            }
+            value => drop(run.insert(name, value)),
+        }
+    }
+    Ok(())
 }
 
 fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) {
@@ -61,15 +87,14 @@ fn add(run: &mut Map<String, Value>, name: &str, entries: Vec<(String, Value)>) 
     }
 }
 
-/// Returns the container's environment followed by the image variables that it does not override,
-/// as in Docker.
-fn environment(run: &Map<String, Value>, spec: &ContainerSpec) -> Vec<String> {
+/// Returns `env` followed by the image variables that it does not override, as in Docker.
+fn environment(run: &Map<String, Value>, env: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     // A name without a value unsets the variable.
-    let is_inherited = |old: &&str| spec.env.iter().all(|own| name(own) != name(old));
+    let is_inherited = |old: &&str| env.iter().all(|own| name(own) != name(old));
     let image = run.get("Env").and_then(Value::as_array).into_iter().flatten();
     let image = image.filter_map(Value::as_str).filter(is_inherited).map(str::to_owned);
-    spec.env.iter().filter(|own| own.contains('=')).cloned().chain(image).collect()
+    env.iter().filter(|own| own.contains('=')).cloned().chain(image).collect()
 }
 
 fn health_check(check: &HealthCheck) -> Value {
@@ -106,7 +131,7 @@ mod tests {
             ..ContainerSpec::default()
         };
         let port = PortSpec { target_port: 80, ..PortSpec::default() };
-        let merged = configuration(&image.to_string(), &spec, &[port]).unwrap();
+        let merged = configuration(&image.to_string(), &spec, &[port], Map::new()).unwrap();
         let merged: Value = serde_json::from_str(&merged).unwrap();
         let want = json!({
             "os": "linux",
@@ -117,8 +142,10 @@ mod tests {
         });
         assert_eq!(merged, want);
         let spec = ContainerSpec { set_command: true, ..ContainerSpec::default() };
-        let merged: Value =
-            serde_json::from_str(&configuration(&image.to_string(), &spec, &[]).unwrap()).unwrap();
+        let merged: Value = serde_json::from_str(
+            &configuration(&image.to_string(), &spec, &[], Map::new()).unwrap(),
+        )
+        .unwrap();
         assert_eq!(
             (&merged["config"]["Entrypoint"], &merged["config"]["Cmd"]),
             (&json!([]), &json!([]))

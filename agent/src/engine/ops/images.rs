@@ -12,6 +12,7 @@ use shoal_image::{
 };
 use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name::DOCKER_HUB;
+use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1;
 use shoal_proto::v1::pull_image_progress::Progress;
 use shoal_proto::v1::{
@@ -109,7 +110,7 @@ fn progress(event: PullEvent) -> PullImageProgress {
 }
 
 fn pushed(progress: push_image_progress::Progress) -> PushImageProgress {
-    PushImageProgress { progress: Some(progress) }
+    PushImageProgress { progress: Some(progress), manifest_bytes: 0 }
 }
 
 /// Each method implements the `Images` RPC of the same name, which documents its behavior.
@@ -149,6 +150,15 @@ impl ImageOps {
             ImageOrigin::Registry
         };
         Ok(v1::ResolveImageResponse { digest, cached, origin: origin.into() })
+    }
+
+    pub(crate) async fn inspect_remote_image(
+        &self,
+        request: v1::InspectRemoteImageRequest,
+    ) -> Result<v1::InspectRemoteImageResponse, OpError> {
+        let reference = Reference::from_str(&request.reference)?;
+        let credentials = self.node.registry_auth(request.registry_auth);
+        Ok(self.images.inspect_remote(&reference, &credentials).await?)
     }
 
     pub(crate) async fn replicate_image(
@@ -198,6 +208,10 @@ impl ImageOps {
                 // Drop updates if the client reads slowly.
                 let _ = updates.try_send(Ok(progress(event)));
             });
+            let pull = async {
+                images.detect_damage(&reference).await;
+                pull.await
+            };
             let result = tokio::select! {
                 result = pull => result,
                 // The client disconnected. Cancel the pull unless other callers share it.
@@ -238,9 +252,17 @@ impl ImageOps {
                 result = push => result,
                 () = sender.closed() => return,
             };
-            let last = result.map(|digest| pushed(Progress::Done(digest.to_string())));
+            let last = match result {
+                Ok(digest) => {
+                    let progress = Some(Progress::Done(digest.to_string()));
+                    // The image may have been removed during the push.
+                    let manifest_bytes = images.document_size(digest).await.unwrap_or(0);
+                    Ok(PushImageProgress { progress, manifest_bytes })
+                }
+                Err(error) => Err(error.into()),
+            };
             // The client may have disconnected.
-            let _ = sender.send(last.map_err(OpError::from)).await;
+            let _ = sender.send(last).await;
         });
         Ok(Box::pin(ReceiverStream::new(stream)))
     }
@@ -294,14 +316,22 @@ impl ImageOps {
         &self,
         request: v1::ListImagesRequest,
     ) -> Result<v1::ListImagesResponse, OpError> {
-        let labels = request.labels;
-        let images = match labels.is_empty() {
-            true => self.images.list().await,
-            // Filtering by label requires reading each image's configuration.
-            false => self.images.labelled(labels).await,
-        };
-        let images = images?;
-        let images = images.into_iter().map(to_proto).collect();
+        let mut images = Vec::new();
+        if request.labels.is_empty() && !request.details {
+            images.extend(self.images.list().await?.into_iter().map(to_proto));
+        } else {
+            // Labels require reading each image's configuration.
+            for (image, labels) in self.images.list_with_labels().await? {
+                if !matches_labels(&labels, &request.labels, &[]) {
+                    continue;
+                }
+                let containers = self.images.user_count(&image.id) as u64;
+                images.push(match request.details {
+                    true => v1::ImageSummary { labels, containers, ..to_proto(image) },
+                    false => to_proto(image),
+                });
+            }
+        }
         Ok(v1::ListImagesResponse { images, ..Default::default() })
     }
 

@@ -43,6 +43,7 @@ pub(super) async fn run(client: &mut Client, args: Commit) -> anyhow::Result<Exi
         comment: args.message,
         changes: args.change,
         no_pause: !args.pause,
+        config: String::new(),
     };
     output::line(client.containers.commit_container(request).await?.into_inner().id)?;
     Ok(ExitCode::SUCCESS)

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use serde_json::Value;
+use shoal_docker::history::{MISSING_ID, Step, steps};
 use shoal_docker::object;
+use shoal_proto::ByteSize;
 use shoal_proto::v1::{InspectImageRequest, InspectImageResponse};
-use shoal_proto::{ByteSize, Timestamp};
 
 use super::short_id;
 use crate::client::Client;
@@ -16,8 +16,6 @@ use crate::ui::{output, time};
 
 /// Width of the CREATED BY column.
 const CREATED_BY_WIDTH: usize = 45;
-/// Docker's placeholder for a step that has no image ID.
-const MISSING: &str = "<missing>";
 
 /// Options for `ctl image history`.
 #[derive(Debug, Args)]
@@ -62,63 +60,25 @@ const TABLE: Table<'_> = Table {
     shown: &["ID", "CreatedSince", "CreatedBy", "Size", "Comment"],
 };
 
-/// A history entry: a layer or a metadata change.
-#[derive(Debug, Default)]
-struct Step {
-    created: Option<Timestamp>,
-    by: String,
-    size: u64,
-    comment: String,
-}
-
-impl Step {
-    fn row(&self, id: &str, DisplayOptions { no_trunc, human }: DisplayOptions) -> Row {
-        let at = self.created.as_ref().map(time::rfc3339).unwrap_or_default();
-        let by = self.by.replace(char::is_whitespace, " ");
-        let fields = object! {
-            "ID": id,
-            "CreatedSince": if human { time::ago(self.created.as_ref()) } else { at.clone() },
-            "CreatedAt": at,
-            "CreatedBy": if no_trunc { self.by.clone() } else { output::truncate(&by, CREATED_BY_WIDTH) },
-            "Size": if human { ByteSize(self.size).to_string() } else { self.size.to_string() },
-            "Comment": &self.comment,
-        };
-        Row::new(id, fields)
-    }
+fn row(step: &Step, id: &str, DisplayOptions { no_trunc, human }: DisplayOptions) -> Row {
+    let at = step.created.as_ref().map(time::rfc3339).unwrap_or_default();
+    let by = step.created_by.replace(char::is_whitespace, " ");
+    let fields = object! {
+        "ID": id,
+        "CreatedSince": if human { time::ago(step.created.as_ref()) } else { at.clone() },
+        "CreatedAt": at,
+        "CreatedBy": if no_trunc { step.created_by.clone() } else { output::truncate(&by, CREATED_BY_WIDTH) },
+        "Size": if human { ByteSize(step.size).to_string() } else { step.size.to_string() },
+        "Comment": &step.comment,
+    };
+    Row::new(id, fields)
 }
 
 /// Returns the table rows, newest first. Only the first row has the image ID.
 fn rows(details: &InspectImageResponse, form: DisplayOptions) -> anyhow::Result<Vec<Row>> {
     let id = short_id(&details.image.clone().unwrap_or_default().id, form.no_trunc);
-    let ids = std::iter::once(id.as_str()).chain(std::iter::repeat(MISSING));
-    Ok(steps(details)?.iter().rev().zip(ids).map(|(step, id)| step.row(id, form)).collect())
-}
-
-/// Returns the history, oldest first. Metadata-only steps have no layer.
-fn steps(details: &InspectImageResponse) -> anyhow::Result<Vec<Step>> {
-    anyhow::ensure!(
-        !details.config.is_empty(),
-        "permission denied: an image's history needs the admin role"
-    );
-    let config: Value = serde_json::from_str(&details.config)?;
-    let mut sizes = details.layers.iter().map(|layer| layer.size);
-    let mut steps = Vec::new();
-    for step in config["history"].as_array().into_iter().flatten() {
-        let text = |name: &str| step[name].as_str().unwrap_or_default();
-        let size = match step["empty_layer"].as_bool() {
-            Some(true) => 0,
-            _ => sizes.next().unwrap_or(0),
-        };
-        steps.push(Step {
-            created: time::parse(text("created")).ok(),
-            by: text("created_by").to_owned(),
-            size,
-            comment: text("comment").to_owned(),
-        });
-    }
-    // Layers without a history entry.
-    steps.extend(sizes.map(|size| Step { size, ..Step::default() }));
-    Ok(steps)
+    let ids = std::iter::once(id.as_str()).chain(std::iter::repeat(MISSING_ID));
+    Ok(steps(details)?.iter().rev().zip(ids).map(|(step, id)| row(step, id, form)).collect())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
+use shoal_docker::filter::image::repository_tags;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::push_image_progress::Progress;
 use shoal_proto::v1::{ListImagesRequest, PushImageRequest};
@@ -54,21 +55,11 @@ async fn tags(client: &mut Client, repository: &str) -> anyhow::Result<Vec<Strin
         bail!("cannot use --all-tags with {repository}: specify a name without a tag");
     }
     let images = client.images.list_images(ListImagesRequest::default()).await?.into_inner().images;
-    let tags = images.into_iter().flat_map(|image| image.tags);
-    let mut tags: Vec<String> = tags.filter(|name| is_in_repository(name, repository)).collect();
-    tags.sort();
+    let tags = repository_tags(&images, repository);
     match tags.is_empty() {
         true => bail!("there is no image {repository} on this node, under any tag"),
         false => Ok(tags),
     }
-}
-
-/// Returns whether the tagged `name` belongs to `repository` after both are normalized.
-fn is_in_repository(name: &str, repository: &str) -> bool {
-    let (name, repository) =
-        (image_name::fully_qualified(name), image_name::fully_qualified(repository));
-    let without_tag = |name: &str| name.rsplit_once(':').map(|(name, _)| name.to_owned());
-    without_tag(&name) == without_tag(&repository)
 }
 
 /// Pushes an image and returns its digest in the registry.
@@ -102,24 +93,4 @@ pub(in crate::command) async fn push_as(
         }
     }
     bail!("the agent closed the push stream without a result")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_in_repository;
-
-    #[test]
-    fn matches_fully_qualified_repository() {
-        for (name, repository) in [
-            ("team/app:1", "docker.io/team/app"),
-            ("app:1", "docker.io/library/app"),
-            ("localhost:5000/app:1", "localhost:5000/app"),
-        ] {
-            assert!(is_in_repository(name, repository), "{name} {repository}");
-        }
-        assert!(
-            !is_in_repository("team/app:1", "team/ap")
-                && !is_in_repository("app:1", "localhost:5000/app")
-        );
-    }
 }

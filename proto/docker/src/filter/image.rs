@@ -1,8 +1,9 @@
-//! Filters for `ctl image ls`.
+//! Filters for image listings.
 
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::ImageSummary;
 
-use super::{Filter, FilterError, parse_bool, passes_filters, wildcard};
+use super::{Filter, FilterError, has_label, parse_bool, passes_filters, wildcard};
 
 /// The key of the filter that matches image names.
 pub const REFERENCE: &str = "reference";
@@ -16,13 +17,17 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
     if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
-/// Returns the label selectors, which the agent evaluates.
-pub fn labels(filters: &[Filter]) -> Vec<String> {
-    let labels = filters.iter().filter(|filter| filter.key == "label");
-    labels.map(|filter| filter.value.clone()).collect()
+/// Returns the sorted tags of `images` that belong to `repository`.
+pub fn repository_tags(images: &[ImageSummary], repository: &str) -> Vec<String> {
+    let repository = image_name::repository(repository);
+    let mut tags: Vec<String> = images.iter().flat_map(|image| image.tags.clone()).collect();
+    tags.retain(|tag| image_name::repository(tag) == repository);
+    tags.sort();
+    tags
 }
 
-/// Retains the matching images. A `reference` filter also drops their non-matching names.
+/// Retains the matching images. A `reference` filter also drops their non-matching names. A
+/// `label` filter needs a listing with details.
 ///
 /// # Errors
 ///
@@ -62,6 +67,7 @@ pub fn retain_matching(
         let created = time(image);
         passes_filters(filters, |Filter { key, value }| match *key {
             "dangling" => parse_bool(value) == Some(image.tags.is_empty()),
+            "label" => has_label(&image.labels, value),
             "before" => created < time_of(value),
             "since" => created > time_of(value),
             _ => true,
@@ -87,6 +93,14 @@ mod tests {
     use shoal_proto::Timestamp;
 
     use super::*;
+
+    #[test]
+    fn repository_names_are_normalized() {
+        let tags = ["app:2", "app:1", "team/app:1", "host:5000/app:1"].map(String::from).into();
+        let images = [ImageSummary { tags, ..ImageSummary::default() }];
+        assert_eq!(repository_tags(&images, "docker.io/library/app"), ["app:1", "app:2"]);
+        assert_eq!(repository_tags(&images, "host:5000/app"), ["host:5000/app:1"]);
+    }
 
     #[test]
     fn filters_by_reference_age_and_dangling() {

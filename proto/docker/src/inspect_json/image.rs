@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
-use shoal_proto::v1::InspectImageResponse;
+use shoal_proto::v1::{ImageSummary, ImageUsage, InspectImageResponse};
 
 use super::container::healthcheck;
 use crate::{Value, object};
@@ -12,7 +12,10 @@ use crate::{Value, object};
 pub fn image(found: &InspectImageResponse) -> Value {
     let image = found.image.clone().unwrap_or_default();
     let whole: Json = serde_json::from_str(&found.config).unwrap_or_default();
-    let text = |name: &str| whole[name].as_str().unwrap_or_default().to_owned();
+    let text_or = |name: &str, default: &str| whole[name].as_str().unwrap_or(default).to_owned();
+    let text = |name: &str| text_or(name, "");
+    // The config is redacted for viewers.
+    let platform = image.platform.unwrap_or_default();
     let last = whole["history"].as_array().and_then(|history| history.last());
     let comment = last.and_then(|step| step["comment"].as_str()).unwrap_or_default();
     let layers: Vec<String> = found.layers.iter().map(|layer| layer.diff_id.clone()).collect();
@@ -21,15 +24,35 @@ pub fn image(found: &InspectImageResponse) -> Value {
         "RepoTags": image.tags,
         "RepoDigests": image.digests,
         "ManifestDigest": &found.manifest_digest,
+        "Parent": "",
         "Comment": comment,
         "Created": text("created"),
+        "DockerVersion": "",
         "Author": text("author"),
         "Config": config(&whole["config"]),
-        "Architecture": text("architecture"),
+        "Architecture": text_or("architecture", &platform.architecture),
         "Variant": Value::from(text("variant")).or_omitted(),
-        "Os": text("os"),
+        "Os": text_or("os", &platform.os),
         "Size": image.size,
+        "VirtualSize": image.size,
         "RootFS": object! { "Type": "layers", "Layers": layers },
+        "Metadata": object! { "LastTagTime": super::time(None) },
+    }
+}
+
+/// Converts an image to an entry of Docker's image list. Without `usage`, the shared size is -1.
+pub fn image_summary(image: &ImageSummary, usage: Option<&ImageUsage>) -> Value {
+    object! {
+        "Id": &image.id,
+        "ParentId": "",
+        "RepoTags": image.tags.clone(),
+        "RepoDigests": image.digests.clone(),
+        "Created": image.created.map_or(0, |at| at.seconds),
+        "Size": image.size,
+        "VirtualSize": image.size,
+        "SharedSize": usage.map_or(Value::Int(-1), |usage| usage.shared_bytes.into()),
+        "Labels": image.labels.clone(),
+        "Containers": usage.map_or(image.containers, |usage| usage.containers),
     }
 }
 
@@ -63,5 +86,6 @@ fn config(own: &Json) -> Value {
         "OnBuild": list("OnBuild"),
         "Labels": Value::map_or_null(labels),
         "StopSignal": Value::from(text("StopSignal")).or_omitted(),
+        "Shell": list("Shell").or_omitted(),
     }
 }

@@ -58,7 +58,12 @@ pub(super) async fn commit(
             (config.unwrap_or_default(), spec, Vec::new())
         }
     };
-    let config = container::committed(&image, &spec, &ports).map_err(|error| {
+    let overrides = match request.config.as_str() {
+        "" => serde_json::Map::new(),
+        json => serde_json::from_str(json)
+            .map_err(|error| OpError::Invalid(format!("invalid image config: {error}")))?,
+    };
+    let config = container::committed(&image, &spec, &ports, overrides).map_err(|error| {
         OpError::Failed(format!("invalid image configuration for the container: {error}"))
     })?;
     let (rootfs, _) = super::files::snapshot(node, target.id()).await?;
