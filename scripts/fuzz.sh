@@ -13,5 +13,5 @@ if [ -n "${INPUT:-}" ]; then
 fi
 say "$SHOAL_FUZZ_SECONDS s for each target, with the seed $SHOAL_FUZZ_SEED"
 cargo test --release -q -p shoal-image -p shoal-compose -p shoal-dockerfile -p shoal-manager -p shoal-runtime -p shoal-ctl \
-    --lib --tests -- --test-threads=1 --nocapture "${TARGET:-fuzz_}"
+    -p shoal-docker-api --lib --tests -- --test-threads=1 --nocapture "${TARGET:-fuzz_}"
 [ -n "${TARGET:-}" ] || scripts/test.sh fuzz_agent_api

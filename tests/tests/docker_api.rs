@@ -2,3 +2,4 @@
 
 mod images;
 mod socket_mount;
+mod streams;

@@ -9,6 +9,8 @@ mod cancellation;
 mod containers;
 mod error;
 mod files;
+#[cfg(test)]
+mod fuzz;
 mod images;
 mod logs;
 mod networks;

@@ -51,8 +51,7 @@ pub(super) async fn disk_usage(State(mut api): State<Api>, query: Query) -> Resu
 
 fn volume(volume: &v1::Volume) -> Value {
     let mut document = inspect_json::volume(volume).to_json();
-    let size = volume.size_bytes.map_or(json!(-1), Value::from);
-    document["UsageData"] = json!({ "Size": size, "RefCount": volume.users.len() });
+    document["UsageData"] = json!({ "Size": volume.size, "RefCount": volume.used_by.len() });
     document
 }
 

@@ -75,7 +75,11 @@ impl StandaloneContainers {
             record.restarting = true;
             record.stopping = Some(super::stop::pending(grace, signal));
         });
+        let was_up = container.is_up();
         self.stop_now(container, grace, signal, ExitAction::Replace).await;
+        if was_up {
+            self.emit_event(container, "stop", &[]);
+        }
         let started = self.start_new(container, request, None).await;
         self.change(container, |record| record.restarting = false);
         drop(busy);
