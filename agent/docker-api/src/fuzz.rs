@@ -18,9 +18,24 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'"');
 /// How long a streaming response is read.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 const WORDS: &[&[u8]] = &[
-    b"", b"0", b"-1", b"65536", b"1-65535", b"4294967296", b"9223372036854775807",
-    b"-9223372036854775808", b"18446744073709551615", b"1e308", b"null", b"[]", b"{}", b":", b"/",
-    b"=", b"%ff", "\u{e9}".as_bytes(),
+    b"",
+    b"0",
+    b"-1",
+    b"65536",
+    b"1-65535",
+    b"4294967296",
+    b"9223372036854775807",
+    b"-9223372036854775808",
+    b"18446744073709551615",
+    b"1e308",
+    b"null",
+    b"[]",
+    b"{}",
+    b":",
+    b"/",
+    b"=",
+    b"%ff",
+    "\u{e9}".as_bytes(),
 ];
 
 /// Replaces one word or number in a valid request, which usually keeps its JSON well-formed.

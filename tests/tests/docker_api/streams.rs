@@ -65,7 +65,8 @@ fn streams_behave_as_in_docker() {
 }
 
 fn run_relays_stdio(docker: &DockerCli) {
-    let run = docker.shell("seq 99999 | docker run --rm -i busybox sh -c 'wc -l; echo e >&2; exit 3'");
+    let run =
+        docker.shell("seq 99999 | docker run --rm -i busybox sh -c 'wc -l; echo e >&2; exit 3'");
     assert_eq!((run.code, &*run.stdout, &*run.stderr), (3, "99999\n", "e\n"));
     assert_eq!(docker.run(&["run", "--rm", "busybox", "missing"]).code, 127);
     assert_prints(docker, "docker ps -a --format '{{.Names}}'", "box\n");
@@ -78,7 +79,8 @@ fn attach_and_wait_precede_start(agent: &Agent, docker: &DockerCli) {
     let attach = "POST /containers/cat/attach?stream=1&stdin=1&stdout=1 HTTP/1.1\r\n\r\nhi";
     let attached = open(agent, attach, 200);
     attached.shutdown(Shutdown::Write).unwrap();
-    let mut wait = open(agent, "POST /containers/cat/wait?condition=next-exit HTTP/1.1\r\n\r\n", 200);
+    let mut wait =
+        open(agent, "POST /containers/cat/wait?condition=next-exit HTTP/1.1\r\n\r\n", 200);
     docker.must(&["start", "cat"]);
     assert_eq!(std::io::read_to_string(attached).unwrap(), "\x01\0\0\0\0\0\0\x02hi");
     read_until(&mut wait, r#"{"StatusCode":4}"#);
@@ -91,7 +93,8 @@ fn exec_outlives_its_client(agent: &Agent, docker: &DockerCli) {
     let created = json(docker, "POST", "/containers/box/exec", config);
     let exec = format!("/exec/{}", created["Id"].as_str().unwrap());
     assert_eq!(docker.request("POST", &format!("{exec}/resize?h=11&w=22"), "").0, 200);
-    let start = format!("POST {exec}/start HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n");
+    let start =
+        format!("POST {exec}/start HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n");
     let output = read_until(&mut open(agent, &start, 101), "11 22");
     assert!(output.starts_with('\x01'), "framing follows the start request: {output:?}");
     open(agent, &start, 409);
