@@ -1,44 +1,105 @@
 #!/usr/bin/env bash
-# Runs the benchmarks, against Docker if it is installed, and prints medians and ratios. Slow
-# results are not failures. SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker
-# and the other peers.
+# Runs all benchmarks and regenerates docs/reference/benchmarks.md. With arguments, runs only the
+# parts whose names start with one of them, and leaves the page alone. Each part is a process that
+# writes to target/bench, so a failure affects no other part. Slow results are not failures.
+# SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker and the other peers.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
+# PROGRAM[/ARGUMENT], and the section of the page.
+parts="\
+cluster/rollout Rollouts on three nodes
+cluster/leader Failover
+host/containers Containers on one node
+host/images Images
+cluster/pulls Images
+host/builds Builds
+config Compose files
+host/docker-api Docker API
+network/traffic Container network
+network/published Published ports
+network/range Published ports
+network/balance Published ports
+network/names DNS
+network/restart Agent restarts
+cluster/ingress HTTP ingress
+cluster/move Volume moves
+host/syslog Logs and metrics
+host/metrics Logs and metrics
+cluster/dashboard Dashboard
+cluster/agents Many real agents
+scale Simulated large clusters
+watch Components
+start Components
+attach Components
+rules Components
+commits Components
+placements Components"
+results=$PWD/target/bench
+# Time limit of one part.
+limit=30m
+
+if [ $# -gt 0 ]; then
+    for name; do
+        grep -q "^$name" <<<"$parts" || fail "unknown part $name; valid values: $(cut -d' ' -f1 <<<"$parts" | xargs)"
+    done
+    parts=$(grep "${@/#/-e^}" <<<"$parts")
+fi
+
 need_to_build
 need_rsyslog
-need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
-    dnsmasq dnsmasq-base rsync rsync docker-compose docker-compose
-need wrk wrk h2load nghttp2-client openssl openssl
-examples/images/pack.sh target/test-images nginx
+need_sshd
 need_browser
-say "building"
-cargo build --release -q -p shoal-agent -p shoal-ctl
-cargo bench -q -p shoal-tests --no-run
-mkdir -p target/test-images
+# Docker decompresses layers with pigz if it finds the program.
+need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
+    dnsmasq dnsmasq-base rsync rsync pigz pigz wrk wrk h2load nghttp2-client openssl openssl python3 python3
+# Under systemd, these packages would start their daemons.
+[ -d /run/systemd/system ] || (need dockerd docker.io podman podman nginx nginx caddy caddy) ||
+    say "some peers are not available"
+(need_docker_clients) || say "the current Docker clients and Traefik are not available"
+# The Docker CLI that matches the daemon comes first, but Compose 1 is too slow to be a fair peer.
+clients=$PWD/target/test-images/docker-clients/bin
+export PATH=$PATH:/usr/sbin:$clients
+compose_path=$clients:/usr/libexec/docker/cli-plugins
+examples/images/pack.sh target/test-images nginx
 examples/hello/image.sh >target/test-images/hello.tar
-export SHOAL_PROFILE=release
-# bench_program PACKAGE NAME: prints the path of a benchmark executable.
-bench_program() {
-    cargo bench -q -p "$1" --bench "$2" --no-run --message-format=json 2>/dev/null |
-        sed -n "s/.*\"executable\":\"\([^\"]*$2-[^\"]*\)\".*/\1/p" | tail -1
+
+# `cargo bench` would compile every dependency again, because it cannot use panic = "abort". So the
+# programs that measure a library in process are examples, which share the agent's release build.
+# The others drive real agents: they use the development build, with optimized load generators.
+examples=() benches=()
+for program in $(sed 's|[/ ].*||' <<<"$parts" | sort -u); do
+    case $program in
+    host | cluster | network | config) benches+=(--bench "$program") ;;
+    *) examples+=(--example "$program") ;;
+    esac
+done
+build() {
+    cargo build --workspace --message-format json-render-diagnostics "$@" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
 }
-say "measuring the runtime alone"
-as_root "$(bench_program shoal-runtime start)"
-say "measuring firewall updates"
-as_root "$(bench_program shoal-network rules)"
-say "measuring network attachment"
-as_root "$(bench_program shoal-network attach)"
-say "measuring the raft log"
-cargo bench -q -p shoal-manager --bench commits
-cargo bench -q -p shoal-manager --bench placements
-say "measuring compose files"
-cargo bench -q -p shoal-compose --bench config
-say "measuring a host"
-if [ "$(id -u)" = 0 ]; then
-    cargo bench -q -p shoal-tests "$@"
-else
-    triple=$(host_triple | tr 'a-z-' 'A-Z_')
-    env "CARGO_TARGET_${triple}_RUNNER=sudo --preserve-env=SHOAL_PROFILE,SHOAL_BENCH_RUNS,SHOAL_BENCH_ALONE" \
-        cargo bench -q -p shoal-tests "$@"
-fi
+say "building"
+programs=$(build --release --bin agent --bin ctl "${examples[@]}")
+[ ${#benches[@]} = 0 ] || programs+=$'\n'$(build --config profile.dev.package.shoal-tests.opt-level=2 "${benches[@]}")
+
+[ $# -gt 0 ] || rm -rf "$results"
+mkdir -p "$results"
+environment=$(PATH=$compose_path:$PATH scripts/bench-page.py --environment)
+mapfile -t settings < <(env | grep '^SHOAL_BENCH_')
+failed=()
+while read -r part section; do
+    say "measuring $part"
+    IFS=/ read -r program argument <<<"$part"
+    file=$results/${part/\//-}.jsonl started=$SECONDS path=$PATH
+    [ "$program" != config ] || path=$compose_path
+    echo "{\"part\": \"$part\", \"section\": \"$section\", \"environment\": $environment}" >"$file"
+    if as_root timeout --foreground $limit env PATH="$path" SHOAL_PROFILE=release "${settings[@]}" \
+        SHOAL_BENCH_RESULTS="$file" "$(grep -E "/$program(-[0-9a-f]+)?$" <<<"$programs")" ${argument:+"$argument"} </dev/null; then
+        echo "{\"seconds\": $((SECONDS - started))}" >>"$file"
+    else
+        failed+=("$part")
+    fi
+done <<<"$parts"
+
+[ $# -gt 0 ] || scripts/bench-page.py "$results"
+[ ${#failed[@]} = 0 ] ||
+    fail "some parts failed; repeat them with: scripts/bench.sh ${failed[*]} && scripts/bench-page.py target/bench"

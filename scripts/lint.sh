@@ -11,6 +11,8 @@ need python3 python3
 scripts/layers.py
 say "documentation links"
 scripts/docs-links.py
+say "benchmark figures"
+scripts/bench-page.py --check
 say "buf lint"
 npm_install agent/dashboard/web
 buf lint proto

@@ -1,4 +1,4 @@
-//! Benchmarks `ctl stack config` against Debian's `docker-compose config`, if installed. Inputs are
+//! Benchmarks `ctl stack config` against `docker-compose config`, if installed. Inputs are
 //! the first file of each corpus application and a 1 MB file.
 
 // The benchmark runs processes and reads files, although the crate itself does no I/O.
@@ -8,6 +8,10 @@
 #[path = "../tests/corpus/archive.rs"]
 mod archive;
 
+#[path = "../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -16,6 +20,8 @@ use std::{env, fs};
 use serde_json::Value;
 
 use archive::{ROOT, files};
+
+use crate::bench_results::Figure;
 
 /// Times one run. Returns `None` if the program is not installed or rejects the file.
 fn run(program: &Path, arguments: &[&str], file: &Path) -> Option<Duration> {
@@ -36,11 +42,11 @@ fn best(program: &Path, arguments: &[&str], file: &Path, runs: usize) -> Option<
 }
 
 fn compare(title: &str, ctl: &Path, files: &[PathBuf], runs: usize) {
-    let (mut own, mut other, mut count) = (Duration::ZERO, Duration::ZERO, 0);
+    let (mut own, mut other, mut count) = (Duration::ZERO, Duration::ZERO, 0_u32);
     for file in files {
         let path = file.to_str().unwrap();
         let Some(first) = best(ctl, &["stack", "config", "-f", path], file, runs) else { continue };
-        let second = best(Path::new("docker-compose"), &["-f", path, "config"], file, 1);
+        let second = best(Path::new("docker-compose"), &["-f", path, "config"], file, runs);
         let Some(second) = second else { continue };
         (own, other, count) = (own + first, other + second, count + 1);
     }
@@ -48,6 +54,11 @@ fn compare(title: &str, ctl: &Path, files: &[PathBuf], runs: usize) {
         println!("{title}: docker-compose is not installed or rejected every file");
         return;
     }
+    Figure::lower("", &format!("load and print {title}"), "ms")
+        .shoal(&[own.as_secs_f64() * 1000.0 / f64::from(count)])
+        .peer("Docker Compose", &[other.as_secs_f64() * 1000.0 / f64::from(count)])
+        .note("Each Compose file counts with its fastest run, for both tools.")
+        .record();
     let ratio = own.as_secs_f64() / other.as_secs_f64();
     println!("{title}: {count} files, ctl {own:.1?}, docker-compose {other:.1?}, ratio {ratio:.3}");
 }
@@ -68,7 +79,7 @@ fn main() {
             apps.push(own.parent().unwrap().join(file));
         }
     }
-    compare("applications", &ctl, &apps, 3);
+    compare("a real application (mean)", &ctl, &apps, 2);
     let service = |n: usize| {
         format!(
             "  s{n}:\n    image: registry.example.com/shop/service:{n}\n    command: run --number {n}\n    \
@@ -79,6 +90,6 @@ fn main() {
     let large = dir.join("large.yml");
     fs::write(&large, format!("version: \"3\"\nservices:\n{services}volumes: {{data: }}\n"))
         .unwrap();
-    compare("1 MB file", &ctl, &[large], 3);
+    compare("a 1 MB file", &ctl, &[large], 2);
     fs::remove_dir_all(&dir).unwrap();
 }

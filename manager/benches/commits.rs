@@ -6,6 +6,10 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // Benchmark code.
 
+#[path = "../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
@@ -17,6 +21,8 @@ use shoal_core::store::{Change, Meta, Stack};
 use shoal_manager::raft::{BootstrapMode, DataKey, Raft, RaftConfig, start};
 use shoal_proto::StackId;
 use shoal_proto::v1::StackSpec;
+
+use crate::bench_results::Figure;
 
 const ROUNDS: usize = 5;
 const ROUND_DURATION: Duration = Duration::from_secs(1);
@@ -42,6 +48,8 @@ async fn main() {
         many.push(rate);
         batches.push(batch);
     }
+    Figure::higher("", "Raft log with 1 client", "commits/s").shoal(&one).peer("bare fdatasync", &disk).record();
+    Figure::higher("", "Raft log with 64 clients", "commits/s").shoal(&many).record();
     let (disk, one, many) = (median(disk), median(one), median(many));
     println!("baseline, sequential {RECORD_SIZE}-byte writes with fdatasync: {disk:.0}/s");
     println!("commits, 1 client: {one:.0}/s, {:.2} x baseline", one / disk);

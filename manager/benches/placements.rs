@@ -6,6 +6,10 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)] // Benchmark code.
 
+#[path = "../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
@@ -19,6 +23,8 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, ServiceId, TaskId};
 
+use crate::bench_results::Figure;
+
 const TASKS: u64 = 100_000;
 const SERVICES: u64 = 100;
 const RUNS: usize = 5;
@@ -28,6 +34,7 @@ fn main() {
     for nodes in [10, 100, 1000, 5000, 10_000] {
         let store = cluster(nodes);
         let mut rates: Vec<f64> = (0..RUNS).map(|_| rate(&store)).collect();
+        Figure::higher("", &format!("scheduler with {nodes} nodes"), "tasks/s").shoal(&rates).record();
         rates.sort_by(f64::total_cmp);
         println!("{nodes} nodes: {:.0} placements/s", rates[RUNS / 2]);
     }

@@ -12,6 +12,7 @@ use shoal_fuzz::env_number;
 use shoal_proto::v1::{ListTasksRequest, ScaleServiceRequest, WatchRequest};
 use shoal_rpc::client::Client;
 use shoal_tests::api_client::{Mirror, connect, create_pending_service};
+use shoal_tests::bench_results::Figure;
 use shoal_tests::bench_stats::{percentile, rss_megabytes};
 use shoal_tests::{Agent, skip};
 use tokio::runtime::Builder;
@@ -57,6 +58,9 @@ async fn measure(agent: &Agent, watcher_runtime: &tokio::runtime::Handle) {
         watched.extend(writer.commit(COMMITS_PER_ROUND).await);
         rss = rss_megabytes(&[agent.pid()]);
         readers.unwrap().shutdown().await;
+    }
+    for (count, samples) in [(0, &alone), (watchers, &watched)] {
+        Figure::lower("", &format!("write with {tasks} tasks and {count} watchers"), "ms").shoal(samples).record();
     }
     for percent in [50, 90, 99] {
         let (alone, watched) = (percentile(&alone, percent), percentile(&watched, percent));

@@ -2,18 +2,23 @@
 
 use std::time::{Duration, Instant};
 
+use crate::bench_results::Figure;
+
 pub fn seconds(work: impl FnOnce()) -> f64 {
     let started = Instant::now();
     work();
     started.elapsed().as_secs_f64()
 }
 
-/// Polls `done` every 10 ms until it returns true. Panics after two minutes.
+/// Polls `done` until it returns true. Panics after two minutes.
+///
+/// The pause grows with the wait. A probe usually starts a CLI, and polling at a fixed rate would
+/// take a core from the system that is being measured.
 pub fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
+    let started = Instant::now();
     while !done() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        assert!(started.elapsed() < Duration::from_secs(120), "timed out waiting for: {what}");
+        std::thread::sleep((started.elapsed() / 25).max(Duration::from_millis(5)));
     }
 }
 
@@ -32,7 +37,7 @@ pub struct Report {
 
 impl Report {
     pub fn new(runs: usize) -> Self {
-        Self::with_peer(runs, "docker")
+        Self::with_peer(runs, "Docker")
     }
 
     /// Creates a report whose comparison column is labeled `peer`.
@@ -40,8 +45,14 @@ impl Report {
         Self { runs, peer_name: peer, rows: Vec::new() }
     }
 
+    /// Adds a row and records it for the benchmarks page. `name` has the form
+    /// `WHAT[, UNIT][; vs. PEER]`. Less is better, unless the unit ends in `/s`.
     pub fn add(&mut self, name: &str, own: Vec<f64>, peer: Option<Vec<f64>>, target: &str) {
         eprintln!("{name}: {own:.3?}, {}: {peer:.3?}", self.peer_name);
+        let (label, peer_name) = name.split_once("; vs. ").unwrap_or((name, self.peer_name));
+        let (what, unit) = label.rsplit_once(", ").unwrap_or((label, ""));
+        let new = if unit.ends_with("/s") { Figure::higher } else { Figure::lower };
+        new("", what, unit).shoal(&own).peer(peer_name, peer.as_deref().unwrap_or_default()).record();
         self.rows.push(Row { name: name.to_owned(), own, peer, target: target.to_owned() });
     }
 

@@ -5,6 +5,10 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+#[path = "../../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -20,6 +24,8 @@ use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBu
 use shoal_network::{
     AttachRequest, Attachment, Container, Desired, Engine, EngineConfig, InterfaceSettings, Network,
 };
+
+use crate::bench_results::Figure;
 
 /// Number of iterations. All namespaces are kept until the end, because the kernel's asynchronous
 /// teardown would distort later measurements.
@@ -183,6 +189,7 @@ async fn measure() {
         println!("{name:>12} {median:>12.2} {p99:>12.2}");
         medians.insert(name, median);
     }
+    Figure::lower("", "attach a container to a network", "ms").shoal(&[medians["attach"]]).peer("bare veth", &[medians["bare"]]).record();
     let ratio = medians["attach"] / medians["bare"];
     println!("attach vs. bare: {ratio:.2} x; target: <= {TARGET_MS} ms");
     engine.remove_all().await.unwrap();

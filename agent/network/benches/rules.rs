@@ -3,6 +3,10 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+#[path = "../../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -12,6 +16,8 @@ use nix::sched::{CloneFlags, unshare};
 use shoal_network::{
     Desired, Endpoint, Engine, EngineConfig, Network, PortMode, Protocol, PublishedPort, Service,
 };
+
+use crate::bench_results::Figure;
 
 const SIZES: [u32; 4] = [10, 100, 1_000, 10_000];
 const ENDPOINTS: u32 = 5;
@@ -106,12 +112,11 @@ async fn measure() {
             removals.push(timed(&engine, &reduced).await);
             additions.push(timed(&engine, &all).await);
         }
-        println!(
-            "{size:>8} {:>12.1} {:>12.2} {:>12.2}",
-            first.as_secs_f64() * 1000.0,
-            median(removals),
-            median(additions)
-        );
+        let (first, remove, add) = (first.as_secs_f64() * 1000.0, median(removals), median(additions));
+        println!("{size:>8} {first:>12.1} {remove:>12.2} {add:>12.2}");
+        for (step, time) in [("load all rules", first), ("remove a task", remove), ("add a task", add)] {
+            Figure::lower("", &format!("firewall with {size} services: {step}"), "ms").shoal(&[time]).record();
+        }
         engine.remove_all().await.unwrap();
     }
 }

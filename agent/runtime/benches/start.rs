@@ -7,6 +7,10 @@
 #![allow(unsafe_code)] // The prototype uses raw system calls.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+#[path = "../../../tests/src/bench_results.rs"]
+#[allow(dead_code, unreachable_pub)] // Shared by all benchmarks.
+mod bench_results;
+
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::Read;
@@ -17,6 +21,8 @@ use std::time::Instant;
 
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{CreateRequest, LogConfig, Rootfs, Runtime, RuntimeConfig};
+
+use crate::bench_results::Figure;
 
 const RUNS: usize = 60;
 /// Number of BPF instructions in the default seccomp profile on x86_64.
@@ -44,6 +50,7 @@ fn main() {
         bare.push(time_prototype(&image, &dir.path().join(format!("bare{run}")), &parent));
     }
     runtime.close();
+    Figure::lower("", "container start in the runtime alone", "ms").shoal(&own).peer("bare system calls", &bare).record();
     let median = |times: &mut Vec<f64>| {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]

@@ -10,7 +10,7 @@ use shoal_tests::{Agent, Host, Registry, TestCluster};
 
 /// Default number of agents, including one manager. Override with `SHOAL_BENCH_NODES`.
 const NODES: u8 = 20;
-/// Number of image layers, about 400 MB unpacked in total.
+/// Number of image layers, about 120 MB unpacked in total.
 const LAYERS: usize = 2;
 
 pub(crate) fn measure() {

@@ -61,7 +61,7 @@ const PEERS: [(&str, u16, &str, &str, &str); 3] = [
 ];
 
 const FIGURES: [&str; 4] =
-    ["wrk, requests/s", "wrk, p99 ms", "h2load, requests/s", "h2load, p99 ms"];
+    ["HTTP/1.1 over TLS: throughput, requests/s", "HTTP/1.1 over TLS: latency (p99), ms", "HTTP/2: throughput, requests/s", "HTTP/2: latency (p99), ms"];
 
 pub(crate) fn measure(runs: usize) {
     let agent = Agent::start();
@@ -71,7 +71,7 @@ pub(crate) fn measure(runs: usize) {
     wait("the ingress", || answers(&agent, "https://localhost", "localhost"));
     let mut report = Report::with_peer(runs, "peer");
     let proxy = processes(&["shoal-ingress", agent.dir().to_str().unwrap()]);
-    report.add("ingress, idle RSS, MB", vec![rss_megabytes(&proxy)], None, "<= 15");
+    report.add("idle RSS of the proxy, MB", vec![rss_megabytes(&proxy)], None, "<= 15");
 
     let peers = start_peers(&agent);
     let ports: Vec<u16> = [443].into_iter().chain(peers.iter().map(|peer| peer.port)).collect();
@@ -85,7 +85,7 @@ pub(crate) fn measure(runs: usize) {
         for (index, peer) in peers.iter().enumerate() {
             let target = if title.ends_with("/s") { peer.target } else { "" };
             report.add(
-                &format!("{title}, against {}", peer.name),
+                &format!("{title}; vs. {}", peer.name),
                 samples(0),
                 Some(samples(index + 1)),
                 target,
@@ -96,7 +96,8 @@ pub(crate) fn measure(runs: usize) {
 
     let change = |run| [10, 1000].map(|routes| change_route(&agent, routes, run));
     let (few, many) = (0..runs).map(change).map(|[few, many]| (few, many)).unzip();
-    report.add("route change, s, with 1,000 routes against 10", many, Some(few), "<= 2");
+    report.add("route change among 10 routes, s", few, None, "");
+    report.add("route change among 1,000 routes, s", many, None, "<= 2 x the above");
     report.print();
 }
 

@@ -9,10 +9,9 @@
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `agents`: 50 real agents with 1,000 containers.
-//! - `scale`: 5,000 simulated agents with 100,000 tasks, compared with 500 agents and 10,000 tasks.
 //!
 //! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
-//! with `make bench`, or one with `cargo bench -p shoal-tests --bench cluster -- NAME`.
+//! with `make bench`, or one with `make bench ONLY=cluster/NAME`.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // Benchmark code.
 
@@ -27,13 +26,13 @@ mod volume_move;
 use std::time::{Duration, Instant};
 
 use shoal_tests::bench_stats::{Report, wait};
-use shoal_tests::{Agent, TestCluster, sim};
+use shoal_tests::{Agent, TestCluster};
 use swarm::Swarm;
 
 /// Default number of runs per measurement. Override with `SHOAL_BENCH_RUNS`.
 const RUNS: usize = 5;
-/// Number of runs for Docker Swarm, which takes minutes per run.
-pub(crate) const PEER_RUNS: usize = 2;
+/// Number of runs for Docker Swarm, which takes a minute per run.
+pub(crate) const PEER_RUNS: usize = 3;
 const TASKS: usize = 6;
 
 fn main() {
@@ -60,14 +59,10 @@ fn main() {
     if is_selected("agents") {
         agents::measure();
     }
-    if is_selected("scale") {
-        println!();
-        sim::scale::run();
-    }
 }
 
 fn compare_with_swarm(runs: usize) {
-    let mut report = Report::new(runs);
+    let mut report = Report::with_peer(runs, "Docker Swarm");
     let shoal = Shoal::start();
     let peer = Swarm::start();
     let (mut own, mut peers) = (FailoverTimes::default(), FailoverTimes::default());

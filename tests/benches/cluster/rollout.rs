@@ -1,18 +1,21 @@
-//! Compares service rollouts on three nodes with Docker Swarm: create one replica, scale to 30 and
-//! 60, replace all tasks at once, and scale back to one.
+//! Compares service rollouts on three nodes with Docker Swarm: create one replica, scale to 30,
+//! replace all tasks at once, and remove them. Both CLIs detach and are polled, so neither side's
+//! stability wait counts.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde_json::Value;
 use shoal_tests::Agent;
-use shoal_tests::bench_stats::{Report, seconds, wait};
+use shoal_tests::bench_stats::{Report, rss_megabytes, seconds, wait};
 
 use crate::swarm::Swarm;
 use crate::{PEER_RUNS, Shoal};
 
-const FEW: usize = 30;
-const MANY: usize = 60;
+const REPLICAS: usize = 30;
 const NAME: &str = "roll";
+const LIST_CONTAINERS: [&str; 4] = ["ps", "-q", "--filter", "name=roll"];
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Service operations implemented for both Shoal and Docker Swarm.
 pub(crate) trait Rollout {
@@ -21,6 +24,8 @@ pub(crate) trait Rollout {
     /// Replaces all tasks at once by changing an environment variable.
     fn update(&self, number: usize);
     fn remove(&self);
+    /// Returns whether a container of the service runs on the node.
+    fn has_containers(&self, node: usize) -> bool;
     /// Returns the IDs of tasks whose current and desired states are both running.
     fn running(&self) -> BTreeSet<String>;
 
@@ -38,6 +43,12 @@ struct Times {
 }
 
 pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) {
+    let network = ["network", "create", "-d", "overlay", NAME];
+    shoal.first_manager().must(&network);
+    if let Some(peer) = peer {
+        peer.must(0, &network);
+    }
+    shoal.cluster.managers.iter().for_each(Agent::import_hello);
     let (mut own, mut peers) = (Times::default(), Times::default());
     for run in 0..report.runs {
         run_once(shoal, run, &mut own);
@@ -48,10 +59,15 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     let mut add = |name: &str, own, peers, target| {
         report.add(name, own, peer.map(|_| peers), target);
     };
-    add("three nodes: create -> 1 running, s", own.create, peers.create, "<= 0.2 x");
-    add("three nodes: 1 -> 30 running, s", own.up, peers.up, "<= 0.1 x");
-    add("three nodes: 60 replaced at once, s", own.update, peers.update, "<= 0.15 x");
-    add("three nodes: 60 -> 1, s", own.down, peers.down, "");
+    add("deploy one replica, s", own.create, peers.create, "<= 0.05 x");
+    add("scale from 1 to 30 replicas, s", own.up, peers.up, "<= 0.04 x");
+    add("update 30 tasks at once, s", own.update, peers.update, "<= 0.06 x");
+    add("remove 30 tasks, s", own.down, peers.down, "<= 0.04 x");
+    let agent = shoal.first_manager();
+    let daemons = Vec::from_iter(peer.map(Swarm::daemon_megabytes));
+    add("daemon RSS after these rollouts, MB", vec![rss_megabytes(&[agent.pid()])], daemons.clone(), "<= 0.33 x");
+    let with_proxy = rss_megabytes(&[vec![agent.pid()], agent.proxies()].concat());
+    add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons, "");
 }
 
 fn run_once(cluster: &impl Rollout, run: usize, times: &mut Times) {
@@ -60,25 +76,25 @@ fn run_once(cluster: &impl Rollout, run: usize, times: &mut Times) {
         cluster.wait_for_replicas(1);
     }));
     times.up.push(seconds(|| {
-        cluster.scale(FEW);
-        cluster.wait_for_replicas(FEW);
+        cluster.scale(REPLICAS);
+        cluster.wait_for_replicas(REPLICAS);
     }));
-    cluster.scale(MANY);
-    cluster.wait_for_replicas(MANY);
     let before = cluster.running();
     times.update.push(seconds(|| {
         cluster.update(run);
         wait("all tasks are replaced", || {
             let now = cluster.running();
-            now.len() == MANY && now.is_disjoint(&before)
+            now.len() == REPLICAS && now.is_disjoint(&before)
         });
     }));
     times.down.push(seconds(|| {
-        cluster.scale(1);
-        cluster.wait_for_replicas(1);
+        cluster.remove();
+        for node in 0..3 {
+            wait("no container runs", || !cluster.has_containers(node));
+        }
     }));
-    cluster.remove();
-    wait("no tasks remain", || cluster.running().is_empty());
+    // Keep the remaining cleanup out of the next measurement.
+    std::thread::sleep(SETTLE_TIME);
 }
 
 impl Shoal {
@@ -99,9 +115,7 @@ impl Rollout for Shoal {
             "0s",
             "--update-parallelism",
             "0",
-            "busybox",
-            "sleep",
-            "1000",
+"--network", NAME, "shoal-hello", "/hello", "counter",
         ]);
     }
 
@@ -121,10 +135,11 @@ impl Rollout for Shoal {
     }
 
     fn remove(&self) {
-        self.first_manager().must(&["service", "rm", NAME]);
-        wait("the service is removed", || {
-            self.first_manager().ctl(&["service", "inspect", "--format", "api", NAME]).code != 0
-        });
+        self.first_manager().must(&["service", "rm", "--detach", NAME]);
+    }
+
+    fn has_containers(&self, node: usize) -> bool {
+        !self.cluster.managers[node].must(&LIST_CONTAINERS).is_empty()
     }
 
     fn running(&self) -> BTreeSet<String> {
@@ -140,8 +155,6 @@ impl Rollout for Shoal {
 
 impl Rollout for Swarm {
     fn create(&self) {
-        // The network may exist from a previous run.
-        let _ = self.docker(0, &["network", "create", "-d", "overlay", NAME]);
         self.must(
             0,
             &[
@@ -173,6 +186,10 @@ impl Rollout for Swarm {
 
     fn remove(&self) {
         self.must(0, &["service", "rm", NAME]);
+    }
+
+    fn has_containers(&self, node: usize) -> bool {
+        self.docker(node, &LIST_CONTAINERS).is_none_or(|ids| !ids.is_empty())
     }
 
     fn running(&self) -> BTreeSet<String> {

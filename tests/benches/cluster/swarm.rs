@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use shoal_tests::bench_stats::wait;
+use shoal_tests::bench_stats::{processes, rss_megabytes, wait};
 use shoal_tests::{Host, Switch, hello_tar};
 
 use crate::{FailoverTimes, TASKS};
 
-pub(crate) const IMAGE: &str = "192.0.2.11:5999/hello:latest";
+pub(crate) const IMAGE: &str = "192.0.2.14:5999/hello:latest";
 
 pub(crate) struct Swarm {
     switch: Switch,
@@ -31,7 +31,8 @@ impl Swarm {
         }
         let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
         let switch = Switch::new();
-        let hosts = (1..=3).map(|number| switch.host(number)).collect();
+        // The registry has its own host, so that pulls do not time out during a partition.
+        let hosts = (1..=4).map(|number| switch.host(number)).collect();
         let mut swarm = Self { switch, hosts, dir, children: Vec::new() };
         swarm.start_registry();
         for number in 0..3 {
@@ -55,6 +56,7 @@ impl Swarm {
                 "192.0.2.11:2377",
             ];
             swarm.must(number, &join);
+            swarm.must(number, &["pull", "-q", IMAGE]);
         }
         let tasks = TASKS.to_string();
         swarm.must(
@@ -67,6 +69,9 @@ impl Swarm {
                 "web",
                 "--endpoint-mode",
                 "dnsrr",
+                // The default delay of 5 s also applies to the tasks of a lost node.
+                "--restart-delay",
+                "0s",
                 "--replicas",
                 &tasks,
                 "--stop-grace-period",
@@ -95,11 +100,11 @@ impl Swarm {
     fn start_registry(&mut self) {
         let config = format!(
             "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
-             http: {{addr: 192.0.2.11:5999}}\n",
+             http: {{addr: 192.0.2.14:5999}}\n",
             self.path("registry"),
         );
         fs::write(self.path("registry.yml"), config).unwrap();
-        let mut command = self.hosts[0].command("docker-registry");
+        let mut command = self.hosts[3].command("docker-registry");
         command.args(["serve", &self.path("registry.yml")]);
         self.spawn(command, "registry.log");
     }
@@ -112,7 +117,7 @@ impl Swarm {
         let script = format!(
             "mount --bind {dir}/resolv.conf /etc/resolv.conf && exec dockerd --data-root \
              {dir}/data --exec-root {dir}/exec --host unix://{dir}/docker.sock --pidfile \
-             {dir}/pid --insecure-registry 192.0.2.11:5999 --log-level error"
+             {dir}/pid --insecure-registry 192.0.2.14:5999 --log-level error"
         );
         let mut command = self.hosts[number].command("unshare");
         // Give each daemon a distinct hostname.
@@ -123,9 +128,13 @@ impl Swarm {
     }
 
     pub(crate) fn docker(&self, number: usize, args: &[&str]) -> Option<String> {
+        self.docker_within("10", number, args)
+    }
+
+    fn docker_within(&self, seconds: &str, number: usize, args: &[&str]) -> Option<String> {
         let socket = format!("unix://{}", self.path(&format!("d{number}/docker.sock")));
         let mut command = Command::new("timeout");
-        command.args(["10", "docker", "--host", &socket]).args(args).stdin(Stdio::null());
+        command.args([seconds, "docker", "--host", &socket]).args(args).stdin(Stdio::null());
         let output = command.output().unwrap();
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -135,6 +144,12 @@ impl Swarm {
             let log = fs::read_to_string(self.path(&format!("d{number}.log"))).unwrap();
             panic!("docker {args:?}\n{log}")
         })
+    }
+
+    /// Returns the RSS of the first node's dockerd and containerd, in MiB.
+    pub(crate) fn daemon_megabytes(&self) -> f64 {
+        let dir = self.path("d0/");
+        rss_megabytes(&["dockerd", "containerd\0--config"].map(|name| processes(&[name, &dir])).concat())
     }
 
     /// Returns the node name of each running task.
@@ -172,7 +187,8 @@ impl Swarm {
         let host = u8::try_from(leader).unwrap() + 1;
         self.switch.plug(host, false);
         let cut = Instant::now();
-        while self.docker(other, &["node", "update", "--label-add", "key=value", &name]).is_none() {
+        // A request that was forwarded to the lost leader hangs, so retry early.
+        while self.docker_within("1", other, &["node", "update", "--label-add", "key=value", &name]).is_none() {
             assert!(cut.elapsed() < Duration::from_secs(120));
         }
         times.first_write.push(cut.elapsed().as_secs_f64());
@@ -200,12 +216,12 @@ impl Swarm {
 impl Drop for Swarm {
     fn drop(&mut self) {
         let _ = self.docker(0, &["service", "rm", "web"]);
-        for number in 0..self.hosts.len() {
+        for number in 0..3 {
             for line in self.docker(number, &["ps", "-aq"]).unwrap_or_default().lines() {
                 let _ = self.docker(number, &["rm", "-f", line]);
             }
         }
-        for number in 0..self.hosts.len() {
+        for number in 0..3 {
             let _ = self.docker(number, &["swarm", "leave", "-f"]);
         }
         for child in &mut self.children {

@@ -106,7 +106,7 @@ impl Rsync {
         let options =
             "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         Self {
-            ssh: Some(format!("ssh -F none -i {key} {options}")),
+            ssh: Some(format!("ssh -F none -c aes128-gcm@openssh.com -i {key} {options}")),
             _servers: workers.map(|one| one.host.start(SSHD, &["-D", "-f", &config])).collect(),
         }
     }

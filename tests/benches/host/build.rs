@@ -28,10 +28,10 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let archive = shoal.import_busybox();
     let contexts = Contexts::write(dir.path());
-    match docker {
+    // The classic builder is deprecated and much slower, so it is no fair peer.
+    match docker.filter(|docker| docker.has_buildkit()) {
         Some(docker) => {
             docker.must(&["import", &archive, "busybox"]);
-            println!("docker builder: {}", docker.builder());
             let build = |context: &Path, argument: &str| docker.build(context, argument);
             contexts.measure(report, shoal, "docker", Some(&build));
         }
@@ -40,7 +40,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     let Some(podman) = Podman::new(shoal.host()) else { return };
     podman.must(&["import", "-q", &archive, "busybox"]);
     let build = |context: &Path, argument: &str| podman.build(context, argument);
-    let mut report = Report::with_peer(1, "podman");
+    let mut report = Report::with_peer(1, "Podman");
     contexts.measure(&mut report, shoal, "podman", Some(&build));
     report.print();
 }
@@ -94,7 +94,7 @@ impl Contexts {
         };
 
         let cold = build_args.iter().map(|arg| both(&self.small, arg)).collect();
-        add("build of 20 small steps, s", cold, "<= 0.2 x");
+        add("build of 20 small steps, s", cold, "<= 0.15 x");
         let cached = build_args.iter().map(|arg| both(&self.small, arg)).collect();
         add("cached rebuild of 20 small steps, s", cached, "<= 0.1 x");
 

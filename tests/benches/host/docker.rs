@@ -164,9 +164,8 @@ impl Docker {
         self.has_buildkit = self.docker(&["build", "-q", &context]).is_some();
     }
 
-    /// Returns the name of the builder in use.
-    pub(crate) fn builder(&self) -> &'static str {
-        if self.has_buildkit { "BuildKit" } else { "classic (buildx is not installed)" }
+    pub(crate) fn has_buildkit(&self) -> bool {
+        self.has_buildkit
     }
 
     pub(crate) fn build(&self, context: &Path, argument: &str) {

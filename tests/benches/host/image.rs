@@ -9,7 +9,7 @@ use shoal_tests::Registry;
 
 pub(crate) const LAYERS: usize = 5;
 /// Approximate unpacked size of one layer, in bytes.
-pub(crate) const LAYER_SIZE: u64 = 200 << 20;
+pub(crate) const LAYER_SIZE: u64 = 60 << 20;
 
 /// Adds an image with `count` layers to the registry. Returns its digest and unpacked size in MiB.
 pub(crate) fn put(registry: &Registry, name: &str, count: usize) -> (String, u64) {

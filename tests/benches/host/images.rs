@@ -28,9 +28,9 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
     // The unpack benchmark needs only one layer.
     let layers = if is_pulled { image::LAYERS } else { 1 };
     let (digest, megabytes) = image::put(&registry, "large", layers);
+    let layer = registry.blob(registry.manifest(&digest)["layers"][0]["digest"].as_str().unwrap());
     if unpack {
-        let layer = registry.manifest(&digest)["layers"][0]["digest"].clone();
-        measure_unpack(report.runs, shoal, &registry.blob(layer.as_str().unwrap()));
+        measure_unpack(report.runs, shoal, &layer);
     }
     if !is_pulled {
         return;
@@ -54,7 +54,20 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         }
         // Each push uses a new, empty registry, because existing blobs would be skipped.
         registry.stop();
-        measure_pushes(report, shoal, docker, &name, megabytes);
+        let label = format!("push of {megabytes} MB that were pulled (Shoal keeps the archives), s");
+        measure_pushes(report, shoal, docker, &name, &label, &|_| {});
+        let context = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
+        let dir = context.path();
+        assert!(Command::new("tar").arg("-xzf").arg(&layer).arg("-C").arg(dir).status().unwrap().success());
+        let label = format!("push of a newly built layer of {} MB, s", image::LAYER_SIZE >> 20);
+        measure_pushes(report, shoal, docker, &name, &label, &|run| {
+            fs::write(dir.join("Dockerfile"), format!("FROM scratch\nCOPY . /{run}\n")).unwrap();
+            let build = ["build", "-q", "-t", &name, dir.to_str().unwrap()];
+            shoal.must(&build);
+            if let Some(docker) = docker {
+                docker.must(&build);
+            }
+        });
     }
 }
 
@@ -95,7 +108,8 @@ fn measure_pushes(
     shoal: &Shoal,
     docker: Option<&Docker>,
     image: &str,
-    megabytes: u64,
+    label: &str,
+    prepare: &dyn Fn(usize),
 ) {
     let to_empty_registry = |host: &Host, push: &dyn Fn()| {
         let mut registry = Registry::new();
@@ -103,7 +117,8 @@ fn measure_pushes(
         seconds(push)
     };
     let (mut own, mut peer) = (Vec::new(), Vec::new());
-    for _ in 0..report.runs {
+    for run in 0..report.runs.min(3) {
+        prepare(run);
         own.push(to_empty_registry(shoal.host(), &|| shoal.push(image)));
         if let Some(docker) = docker {
             peer.push(to_empty_registry(docker.host(), &|| {
@@ -111,8 +126,7 @@ fn measure_pushes(
             }));
         }
     }
-    let name = format!("push of the same {megabytes} MB, s");
-    report.add(&name, own, docker.map(|_| peer), "<= 0.5 x");
+    report.add(label, own, docker.map(|_| peer), "<= 0.5 x");
 }
 
 /// Compares pulls with the daemonless tools that are installed: Podman, and skopeo with umoci.
@@ -122,11 +136,11 @@ fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u
     }
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let base = dir.path().display();
-    let podman = format!("podman --root {base}/root --runroot {base}/run");
+    let podman = format!("podman --storage-driver overlay --root {base}/root --runroot {base}/run");
     let oci = format!("{base}/oci");
     for (name, needed, pull, remove) in [
         (
-            "podman",
+            "Podman",
             &["podman"][..],
             format!("{podman} pull -q --tls-verify=false {image}"),
             format!("{podman} rmi -a -f"),
@@ -151,7 +165,7 @@ fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u
             assert!(command.status().unwrap().success(), "{script}");
         };
         let (mut own, mut peer) = (Vec::new(), Vec::new());
-        for _ in 0..runs {
+        for _ in 0..runs.min(3) {
             own.push(seconds(|| shoal.pull(image)));
             shoal.remove_image(image);
             peer.push(seconds(|| run(&pull)));
@@ -163,7 +177,7 @@ fn compare_with_daemonless(runs: usize, shoal: &Shoal, image: &str, megabytes: u
     }
 }
 
-/// Compares importing a layer (verify, extract, store and sync) with plain `tar xzf`.
+/// Compares importing a layer (verify, extract, store and sync) with tar and pigz.
 fn measure_unpack(runs: usize, shoal: &Shoal, layer: &Path) {
     let dir = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
     let files = dir.path().join("files");
@@ -174,13 +188,13 @@ fn measure_unpack(runs: usize, shoal: &Shoal, layer: &Path) {
         fs::create_dir(&files).unwrap();
         peer.push(seconds(|| {
             let mut tar = Command::new("tar");
-            let tar = tar.arg("-xzf").arg(layer).arg("-C").arg(&files);
+            let tar = tar.args(["-I", "pigz", "-xf"]).arg(layer).arg("-C").arg(&files);
             assert!(tar.status().unwrap().success());
         }));
         fs::remove_dir_all(&files).unwrap();
     }
-    let mut report = Report::with_peer(runs, "tar xzf");
+    let mut report = Report::with_peer(runs, "tar with pigz");
     let name = format!("unpack of a gzip layer of {} MB, s", image::LAYER_SIZE >> 20);
-    report.add(&name, own, Some(peer), "<= 0.55 x");
+    report.add(&name, own, Some(peer), "");
     report.print();
 }

@@ -32,7 +32,8 @@ fn main() {
     let runs = std::env::var("SHOAL_BENCH_RUNS").ok().and_then(|text| text.parse().ok());
     let runs = runs.unwrap_or(RUNS);
     let shoal = Shoal::start();
-    let docker = Docker::start();
+    let is_compared = !std::env::args().skip(1).eq(["metrics"]);
+    let docker = is_compared.then(Docker::start).flatten();
     match &docker {
         Some(docker) => println!("comparing with docker {}", docker.version()),
         None => println!("docker is not installed or is disabled; skipping the comparison"),
@@ -72,7 +73,7 @@ fn is_shoal_only() -> bool {
 fn memory_idle(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let own = vec![shoal.rss_megabytes()];
     let peer = docker.map(|docker| vec![docker.rss_megabytes()]);
-    report.add("daemon's RSS, idle, MB", own, peer, "<= 30 MB");
+    report.add("idle daemon RSS, MB", own, peer, "<= 30 MB");
 }
 
 fn deploys(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
@@ -115,7 +116,7 @@ fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let baseline = |samples| docker.map(|_| samples);
     report.add("scale 1 -> 50 to all running, s", up, baseline(peer_up), "<= 0.1 x");
     report.add("scale 50 -> 1 to all gone, s", down, baseline(peer_down), "");
-    report.add("daemon's RSS with 50 containers, MB", memory, baseline(peer_memory), "");
+    report.add("daemon and DNS proxy RSS with 50 containers, MB", memory, baseline(peer_memory), "");
     report.add("a shim's private memory, kB", shims.0, baseline(shims.1), "<= 512 kB");
     report.add("a shim's PSS, kB", shares.0, baseline(shares.1), "<= 1024 kB");
     shoal.remove();
@@ -140,13 +141,13 @@ fn run_and_exec(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
         }
     }
     let baseline = |samples| docker.map(|_| samples);
-    report.add("run --rm with networking, end to end, ms", own, baseline(peer), "<= 0.1 x");
+    report.add("run --rm with a network, ms", own, baseline(peer), "<= 0.07 x");
     report.add("exec, ms", own_exec, baseline(peer_exec), "");
 }
 
 /// Measures 200 concurrent container starts, regardless of the number of cores.
 fn concurrent_starts(report: &mut Report, shoal: &Shoal) {
     let (total, slowest) = shoal.start_many(CONCURRENT_STARTS);
-    report.add("200 containers started at once, all, s", vec![total], None, "");
-    report.add("200 containers started at once, the slowest, s", vec![slowest], None, "");
+    report.add("200 containers started at once: total, s", vec![total], None, "");
+    report.add("200 containers started at once: slowest, s", vec![slowest], None, "");
 }

@@ -23,7 +23,7 @@ impl<'a> Podman<'a> {
 
     pub(crate) fn must(&self, args: &[&str]) {
         let mut command = self.host.command("podman");
-        command.arg("--root").arg(self.dir.path().join("root"));
+        command.args(["--storage-driver", "overlay", "--root"]).arg(self.dir.path().join("root"));
         command.arg("--runroot").arg(self.dir.path().join("run"));
         let output = command.args(args).stdin(Stdio::null()).output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);

@@ -28,7 +28,16 @@ impl Shoal {
     }
 
     pub(crate) fn deploy(&self) {
-        self.agent.must(&["stack", "deploy", "-f", &self.file, "bench", "--monitor", "0s"]);
+        self.agent.must(&["stack", "deploy", "-f", &self.file, "bench", "--detach"]);
+        self.wait_for(1);
+    }
+
+    /// Polls like the Docker baseline, so that both sides pay for the polling.
+    fn wait_for(&self, replicas: u32) {
+        let wanted = format!("{replicas}/{replicas}");
+        bench_stats::wait("the tasks run", || {
+            self.must(&["service", "ls", "--format", "{{.Replicas}}"]).trim() == wanted
+        });
     }
 
     pub(crate) fn remove(&self) {
@@ -37,7 +46,11 @@ impl Shoal {
 
     /// Scales the service and waits for it to converge.
     pub(crate) fn scale(&self, replicas: u32) {
-        self.agent.must(&["service", "scale", &format!("bench_web={replicas}")]);
+        self.agent.must(&["service", "scale", "-d", &format!("bench_web={replicas}")]);
+        self.wait_for(replicas);
+        if replicas == 1 {
+            bench_stats::wait("the other containers are gone", || self.must(&["ps", "-q"]).lines().count() == 1);
+        }
     }
 
     pub(crate) fn pull(&self, image: &str) {
@@ -112,7 +125,7 @@ impl Shoal {
     }
 
     pub(crate) fn rss_megabytes(&self) -> f64 {
-        bench_stats::rss_megabytes(&bench_stats::processes(&["release/agent", &self.dir()]))
+        bench_stats::rss_megabytes(&[vec![self.agent.pid()], self.agent.proxies()].concat())
     }
 
     /// Returns the agent's memory growth during `work`, in megabytes.

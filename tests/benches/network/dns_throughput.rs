@@ -79,9 +79,9 @@ fn compare(
         }
     }
     let mut add = |figure: &str, own, theirs| {
-        let name = format!("DNS, {what}: {figure}; vs. dnsmasq");
+        let name = format!("DNS for {what}: {figure}; vs. dnsmasq");
         report.add(&name, own, peer.map(|_| theirs), "");
     };
-    add("answers/s", figures.per_second, theirs.per_second);
-    add("p99, ms", figures.p99, theirs.p99);
+    add("throughput, responses/s", figures.per_second, theirs.per_second);
+    add("latency (p99), ms", figures.p99, theirs.p99);
 }

@@ -3,7 +3,7 @@
 //!
 //! Runs alternate with bare namespaces, and with Docker and dnsmasq if installed. Medians are
 //! printed; slow results do not fail the run. Run everything with `make bench`, or one part with
-//! `cargo bench -p shoal-tests --bench network -- traffic|published|range|balance|names|restart`.
+//! `make bench ONLY=network/NAME`.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)] // benchmark
 

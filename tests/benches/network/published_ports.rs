@@ -56,7 +56,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
                     peers.push(http::rate(&theirs.client, theirs.to, keep_alive));
                 }
             }
-            let name = format!("published port {name}: requests/s, {kind}; vs. docker");
+            let name = format!("published port {name}: {kind}, requests/s; vs. Docker");
             report.add(&name, figures, theirs.map(|_| peers), "");
         }
     }

@@ -61,9 +61,9 @@ fn compare(
         "endpoints cannot reach each other: {topology}"
     );
     let peers: Vec<(&str, Pair)> = [
-        Some(("bare", bare)),
-        Some(("bare with conntrack", tracked)),
-        docker.map(|pair| ("docker", pair)),
+        Some(("bare kernel", bare)),
+        Some(("bare kernel with conntrack", tracked)),
+        docker.map(|pair| ("Docker", pair)),
     ]
     .into_iter()
     .flatten()
@@ -80,8 +80,8 @@ fn compare(
         let mut add = |what: &str, own: &[f64], theirs| {
             report.add(&format!("{topology}: {what}; vs. {peer}"), own.to_vec(), Some(theirs), "");
         };
-        add("TCP, Gbit/s", &own.throughput, figures.throughput);
+        add("TCP throughput, Gbit/s", &own.throughput, figures.throughput);
         add("TCP round trip, us", &own.median, figures.median);
-        add("TCP round trip, p99, us", &own.p99, figures.p99);
+        add("TCP round trip (p99), us", &own.p99, figures.p99);
     }
 }

@@ -55,6 +55,10 @@ pub fn run() {
 
 #[allow(clippy::print_stdout)]
 fn measure(agents: u64, tasks: u64) -> Cost {
+    let record = |what: &str, unit: &str, value: f64| {
+        let name = format!("{agents} nodes and {tasks} tasks: {what}");
+        crate::bench_results::Figure::lower("", &name, unit).shoal(&[value]).record();
+    };
     let mut sim = Sim::large(MANAGERS, agents);
     // Set the meter from the start: the cluster views of this many agents would not fit in memory.
     sim.world.meter = Some(Meter::off());
@@ -75,6 +79,7 @@ fn measure(agents: u64, tasks: u64) -> Cost {
         start.elapsed().as_secs_f64(),
         (sim.manager_work - before).as_secs_f64()
     );
+    record("manager CPU time to start all", "s", (sim.manager_work - before).as_secs_f64());
     sim.measure_idle();
     let before = sim.manager_work;
     sim.world.meter = Some(Meter::default());
@@ -105,6 +110,9 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     );
     let idle_load = sim.measure_idle();
     println!("idle: {:.1} % of a core for the three managers", 100.0 * idle_load);
+    record("sent to each node per new task", "bytes", cost.bytes);
+    record("store memory per task", "kB", bytes as f64 / 1024.0 / tasks as f64);
+    record("three idle managers", "% of a core", 100.0 * idle_load);
     sim.measure_restore();
     cost
 }

@@ -1,5 +1,6 @@
 // Measures the dashboard. Usage: benchmark.ts logs LINES, or benchmark.ts overview TASKS.
 
+import { appendFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { createToken, ctl, deploy } from "./cluster.ts";
 import { Dashboard, launchBrowser } from "./dashboard.ts";
@@ -11,6 +12,11 @@ const SETUP_TIMEOUT_MS = 300_000;
 
 function report(name: string, value: number, target = "") {
   console.log(`dashboard: ${name.padEnd(52)} ${value.toFixed(2).padStart(8)}  ${target}`);
+  // The format of tests/src/bench_results.rs.
+  const [, what, unit] = name.match(/(.*), (.*)/) ?? [];
+  const figure = { section: "", name: what, unit, better: "lower", shoal: [value], peers: {} };
+  const results = process.env.SHOAL_BENCH_RESULTS;
+  if (results) appendFileSync(results, `${JSON.stringify(figure)}\n`);
 }
 
 async function medianSeconds(work: (run: number) => Promise<unknown>): Promise<number> {
