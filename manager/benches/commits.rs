@@ -48,7 +48,10 @@ async fn main() {
         many.push(rate);
         batches.push(batch);
     }
-    Figure::higher("", "Raft log with 1 client", "commits/s").shoal(&one).peer("bare fdatasync", &disk).record();
+    Figure::higher("", "Raft log with 1 client", "commits/s")
+        .shoal(&one)
+        .peer("bare fdatasync", &disk)
+        .record();
     Figure::higher("", "Raft log with 64 clients", "commits/s").shoal(&many).record();
     let (disk, one, many) = (median(disk), median(one), median(many));
     println!("baseline, sequential {RECORD_SIZE}-byte writes with fdatasync: {disk:.0}/s");

@@ -34,7 +34,9 @@ fn main() {
     for nodes in [10, 100, 1000, 5000, 10_000] {
         let store = cluster(nodes);
         let mut rates: Vec<f64> = (0..RUNS).map(|_| rate(&store)).collect();
-        Figure::higher("", &format!("scheduler with {nodes} nodes"), "tasks/s").shoal(&rates).record();
+        Figure::higher("", &format!("scheduler with {nodes} nodes"), "tasks/s")
+            .shoal(&rates)
+            .record();
         rates.sort_by(f64::total_cmp);
         println!("{nodes} nodes: {:.0} placements/s", rates[RUNS / 2]);
     }

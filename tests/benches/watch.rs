@@ -60,7 +60,9 @@ async fn measure(agent: &Agent, watcher_runtime: &tokio::runtime::Handle) {
         readers.unwrap().shutdown().await;
     }
     for (count, samples) in [(0, &alone), (watchers, &watched)] {
-        Figure::lower("", &format!("write with {tasks} tasks and {count} watchers"), "ms").shoal(samples).record();
+        Figure::lower("", &format!("write with {tasks} tasks and {count} watchers"), "ms")
+            .shoal(samples)
+            .record();
     }
     for percent in [50, 90, 99] {
         let (alone, watched) = (percentile(&alone, percent), percentile(&watched, percent));

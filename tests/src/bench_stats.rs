@@ -52,7 +52,10 @@ impl Report {
         let (label, peer_name) = name.split_once("; vs. ").unwrap_or((name, self.peer_name));
         let (what, unit) = label.rsplit_once(", ").unwrap_or((label, ""));
         let new = if unit.ends_with("/s") { Figure::higher } else { Figure::lower };
-        new("", what, unit).shoal(&own).peer(peer_name, peer.as_deref().unwrap_or_default()).record();
+        new("", what, unit)
+            .shoal(&own)
+            .peer(peer_name, peer.as_deref().unwrap_or_default())
+            .record();
         self.rows.push(Row { name: name.to_owned(), own, peer, target: target.to_owned() });
     }
 

@@ -189,7 +189,10 @@ async fn measure() {
         println!("{name:>12} {median:>12.2} {p99:>12.2}");
         medians.insert(name, median);
     }
-    Figure::lower("", "attach a container to a network", "ms").shoal(&[medians["attach"]]).peer("bare veth", &[medians["bare"]]).record();
+    Figure::lower("", "attach a container to a network", "ms")
+        .shoal(&[medians["attach"]])
+        .peer("bare veth", &[medians["bare"]])
+        .record();
     let ratio = medians["attach"] / medians["bare"];
     println!("attach vs. bare: {ratio:.2} x; target: <= {TARGET_MS} ms");
     engine.remove_all().await.unwrap();

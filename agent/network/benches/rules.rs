@@ -112,10 +112,15 @@ async fn measure() {
             removals.push(timed(&engine, &reduced).await);
             additions.push(timed(&engine, &all).await);
         }
-        let (first, remove, add) = (first.as_secs_f64() * 1000.0, median(removals), median(additions));
+        let (first, remove, add) =
+            (first.as_secs_f64() * 1000.0, median(removals), median(additions));
         println!("{size:>8} {first:>12.1} {remove:>12.2} {add:>12.2}");
-        for (step, time) in [("load all rules", first), ("remove a task", remove), ("add a task", add)] {
-            Figure::lower("", &format!("firewall with {size} services: {step}"), "ms").shoal(&[time]).record();
+        for (step, time) in
+            [("load all rules", first), ("remove a task", remove), ("add a task", add)]
+        {
+            Figure::lower("", &format!("firewall with {size} services: {step}"), "ms")
+                .shoal(&[time])
+                .record();
         }
         engine.remove_all().await.unwrap();
     }

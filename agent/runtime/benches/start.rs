@@ -50,7 +50,10 @@ fn main() {
         bare.push(time_prototype(&image, &dir.path().join(format!("bare{run}")), &parent));
     }
     runtime.close();
-    Figure::lower("", "container start in the runtime alone", "ms").shoal(&own).peer("bare system calls", &bare).record();
+    Figure::lower("", "container start in the runtime alone", "ms")
+        .shoal(&own)
+        .peer("bare system calls", &bare)
+        .record();
     let median = |times: &mut Vec<f64>| {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]

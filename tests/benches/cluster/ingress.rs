@@ -60,8 +60,12 @@ const PEERS: [(&str, u16, &str, &str, &str); 3] = [
     ),
 ];
 
-const FIGURES: [&str; 4] =
-    ["HTTP/1.1 over TLS: throughput, requests/s", "HTTP/1.1 over TLS: latency (p99), ms", "HTTP/2: throughput, requests/s", "HTTP/2: latency (p99), ms"];
+const FIGURES: [&str; 4] = [
+    "HTTP/1.1 over TLS: throughput, requests/s",
+    "HTTP/1.1 over TLS: latency (p99), ms",
+    "HTTP/2: throughput, requests/s",
+    "HTTP/2: latency (p99), ms",
+];
 
 pub(crate) fn measure(runs: usize) {
     let agent = Agent::start();

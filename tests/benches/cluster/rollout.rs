@@ -65,7 +65,12 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     add("remove 30 tasks, s", own.down, peers.down, "<= 0.04 x");
     let agent = shoal.first_manager();
     let daemons = Vec::from_iter(peer.map(Swarm::daemon_megabytes));
-    add("daemon RSS after these rollouts, MB", vec![rss_megabytes(&[agent.pid()])], daemons.clone(), "<= 0.33 x");
+    add(
+        "daemon RSS after these rollouts, MB",
+        vec![rss_megabytes(&[agent.pid()])],
+        daemons.clone(),
+        "<= 0.33 x",
+    );
     let with_proxy = rss_megabytes(&[vec![agent.pid()], agent.proxies()].concat());
     add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons, "");
 }
@@ -115,7 +120,11 @@ impl Rollout for Shoal {
             "0s",
             "--update-parallelism",
             "0",
-"--network", NAME, "shoal-hello", "/hello", "counter",
+            "--network",
+            NAME,
+            "shoal-hello",
+            "/hello",
+            "counter",
         ]);
     }
 

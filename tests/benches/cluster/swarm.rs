@@ -149,7 +149,9 @@ impl Swarm {
     /// Returns the RSS of the first node's dockerd and containerd, in MiB.
     pub(crate) fn daemon_megabytes(&self) -> f64 {
         let dir = self.path("d0/");
-        rss_megabytes(&["dockerd", "containerd\0--config"].map(|name| processes(&[name, &dir])).concat())
+        rss_megabytes(
+            &["dockerd", "containerd\0--config"].map(|name| processes(&[name, &dir])).concat(),
+        )
     }
 
     /// Returns the node name of each running task.
@@ -188,7 +190,10 @@ impl Swarm {
         self.switch.plug(host, false);
         let cut = Instant::now();
         // A request that was forwarded to the lost leader hangs, so retry early.
-        while self.docker_within("1", other, &["node", "update", "--label-add", "key=value", &name]).is_none() {
+        while self
+            .docker_within("1", other, &["node", "update", "--label-add", "key=value", &name])
+            .is_none()
+        {
             assert!(cut.elapsed() < Duration::from_secs(120));
         }
         times.first_write.push(cut.elapsed().as_secs_f64());

@@ -54,11 +54,21 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, docker: Option<&Docker
         }
         // Each push uses a new, empty registry, because existing blobs would be skipped.
         registry.stop();
-        let label = format!("push of {megabytes} MB that were pulled (Shoal keeps the archives), s");
+        let label =
+            format!("push of {megabytes} MB that were pulled (Shoal keeps the archives), s");
         measure_pushes(report, shoal, docker, &name, &label, &|_| {});
         let context = tempfile::Builder::new().prefix("shoal-bench-").tempdir().unwrap();
         let dir = context.path();
-        assert!(Command::new("tar").arg("-xzf").arg(&layer).arg("-C").arg(dir).status().unwrap().success());
+        assert!(
+            Command::new("tar")
+                .arg("-xzf")
+                .arg(&layer)
+                .arg("-C")
+                .arg(dir)
+                .status()
+                .unwrap()
+                .success()
+        );
         let label = format!("push of a newly built layer of {} MB, s", image::LAYER_SIZE >> 20);
         measure_pushes(report, shoal, docker, &name, &label, &|run| {
             fs::write(dir.join("Dockerfile"), format!("FROM scratch\nCOPY . /{run}\n")).unwrap();

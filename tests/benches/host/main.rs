@@ -116,7 +116,12 @@ fn scales(report: &mut Report, shoal: &Shoal, docker: Option<&Docker>) {
     let baseline = |samples| docker.map(|_| samples);
     report.add("scale 1 -> 50 to all running, s", up, baseline(peer_up), "<= 0.1 x");
     report.add("scale 50 -> 1 to all gone, s", down, baseline(peer_down), "");
-    report.add("daemon and DNS proxy RSS with 50 containers, MB", memory, baseline(peer_memory), "");
+    report.add(
+        "daemon and DNS proxy RSS with 50 containers, MB",
+        memory,
+        baseline(peer_memory),
+        "",
+    );
     report.add("a shim's private memory, kB", shims.0, baseline(shims.1), "<= 512 kB");
     report.add("a shim's PSS, kB", shares.0, baseline(shares.1), "<= 1024 kB");
     shoal.remove();

@@ -40,7 +40,12 @@ pub(crate) fn measure(report: &mut Report) {
     }
     let cpu = (cpu_seconds(&agent) - cpu_before) / started.elapsed().as_secs_f64() * 100.0;
     let growth = (peak - memory_before + count as f64 * FULL_HISTORY_KILOBYTES) / 1000.0;
-    report.add(&format!("agent CPU with {count} containers scraped, % of a core"), vec![cpu], None, "<= 1 %");
+    report.add(
+        &format!("agent CPU with {count} containers scraped, % of a core"),
+        vec![cpu],
+        None,
+        "<= 1 %",
+    );
     report.add("memory for scrapes plus a full history, MB", vec![growth], None, "<= 15 MB");
     report.add("scrape with curl, ms", latencies, None, "");
     agent.must(&["stack", "rm", "idle"]);

@@ -49,7 +49,9 @@ impl Shoal {
         self.agent.must(&["service", "scale", "-d", &format!("bench_web={replicas}")]);
         self.wait_for(replicas);
         if replicas == 1 {
-            bench_stats::wait("the other containers are gone", || self.must(&["ps", "-q"]).lines().count() == 1);
+            bench_stats::wait("the other containers are gone", || {
+                self.must(&["ps", "-q"]).lines().count() == 1
+            });
         }
     }
 

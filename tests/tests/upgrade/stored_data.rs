@@ -53,7 +53,9 @@ fn data_of_every_release_is_usable() {
     if skip() {
         return;
     }
-    for version in OLDEST_DATA_VERSION..=PROTOCOL_VERSION {
+    // The current version has no archive until its release.
+    let is_frozen = Path::new(&fixture(PROTOCOL_VERSION)).exists();
+    for version in OLDEST_DATA_VERSION..PROTOCOL_VERSION + u32::from(is_frozen) {
         let mut agent = unpack(version);
         agent.restart();
         assert_eq!(shell(agent.dir(), "cat data/format"), format!("{PROTOCOL_VERSION}\n"));
@@ -76,7 +78,7 @@ fn unsupported_data_is_refused_and_untouched() {
     if skip() {
         return;
     }
-    let agent = unpack(PROTOCOL_VERSION);
+    let agent = unpack(OLDEST_DATA_VERSION);
     for (version, reason) in
         [(PROTOCOL_VERSION + 1, "newer version"), (OLDEST_DATA_VERSION - 1, "too old")]
     {
@@ -95,7 +97,7 @@ fn older_cluster_state_is_activated_and_newer_state_is_refused() {
     if skip() {
         return;
     }
-    let stored = unpack(PROTOCOL_VERSION);
+    let stored = unpack(OLDEST_DATA_VERSION);
     let file = stored.dir().join("backup");
     let store = Backup::open(&fs::read(&file).unwrap(), None).unwrap().store;
     let restoring = |protocol| {
