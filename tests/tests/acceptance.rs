@@ -2,6 +2,7 @@
 //! `#[ignore = "make acceptance"]`.
 
 mod backup_faults;
+mod docker_builds;
 mod gateways;
 mod grpcurl;
 mod ingress_updates;

@@ -1,5 +1,7 @@
 //! The Docker Engine API, tested with real Docker clients.
 
-mod images;
+pub(crate) mod builds;
+pub(crate) mod images;
+mod python;
 mod socket_mount;
 mod streams;

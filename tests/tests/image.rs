@@ -5,5 +5,6 @@ pub(crate) mod cluster_registry;
 pub(crate) mod peer_transfer;
 pub(crate) mod pull;
 pub(crate) mod registry_auth;
+mod repair;
 pub(crate) mod replication;
 mod save_load;

@@ -1,7 +1,7 @@
 //! The Docker baseline: a single-node swarm on an isolated host.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use shoal_tests::{Host, hello_tar};
@@ -107,6 +107,10 @@ impl Docker {
         self.docker(args).unwrap_or_else(|| {
             panic!("docker {args:?}\n{}", fs::read_to_string(self.path("daemon.log")).unwrap())
         })
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.path("docker.sock").into()
     }
 
     pub(crate) fn host(&self) -> &Host {

@@ -1,5 +1,5 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets), `syslog`, `metrics` and `builds`.
+//! that module for subsets), `syslog`, `metrics`, `docker-api` and `builds`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -8,6 +8,7 @@
 
 mod build;
 mod docker;
+mod docker_api;
 mod image;
 mod images;
 mod metrics;
@@ -55,6 +56,9 @@ fn main() {
     }
     if is_selected("syslog") {
         syslog::measure(&mut report, &shoal, docker.as_ref());
+    }
+    if is_selected("docker-api") {
+        docker_api::measure(&mut report, docker.as_ref());
     }
     report.print();
 }
