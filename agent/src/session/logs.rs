@@ -17,10 +17,11 @@ use crate::engine::node::Node;
 
 /// Maximum number of entries per message.
 const MAX_BATCH_ENTRIES: usize = 200;
-/// Maximum bytes of log lines in a multi-entry message, and the read budget per round for all logs
-/// together. A single line with invalid UTF-8 can be three times as large, and managers accept four
-/// times.
-const BATCH_BYTES: usize = 1 << 20;
+/// Maximum bytes of log lines in a multi-entry message. The manager reserves memory for the largest
+/// message of every open stream.
+const BATCH_BYTES: usize = 32 << 10;
+/// Bytes to read per round from all logs together.
+const ROUND_BYTES: usize = 1 << 20;
 /// Number of queued outbound messages.
 const BACKLOG: usize = 4;
 /// Polling interval when following a log.
@@ -107,7 +108,7 @@ async fn read(node: Node, subscription: LogSubscription, sender: mpsc::Sender<Pu
     };
     loop {
         let mut entries = std::mem::take(&mut unread);
-        let (share, mut more) = (BATCH_BYTES.div_ceil(sources.len().max(1)), false);
+        let (share, mut more) = (ROUND_BYTES.div_ceil(sources.len().max(1)), false);
         sources.retain_mut(|source| {
             let is_deleted = source.reader.as_ref().is_some_and(LogReader::was_removed_early);
             let taken = source.read_batch(&own, share);

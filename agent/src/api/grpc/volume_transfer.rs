@@ -1,17 +1,25 @@
 //! gRPC handlers of the `VolumeTransfer` service, and conversions of volume data streams.
 
 use std::io;
+use std::sync::LazyLock;
 
 use futures_util::{StreamExt, TryStreamExt};
 use shoal_proto::v1::VolumeChunk;
 use shoal_proto::v1::volume_transfer_server::VolumeTransfer;
 use shoal_rpc::auth::calling_node;
+use shoal_proto::NodeId;
+use shoal_rpc::limit::concurrency::ConcurrencyLimiter;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::volumes::VolumesApi;
 use super::{Reply, ResponseStream};
 use crate::engine::ops::OpError;
 use crate::engine::volume_steps::{Chunks, StepError};
+
+/// Maximum number of calls per node that buffer their first message. Any node can start a call, and
+/// only that message shows whether it is allowed.
+const MAX_PENDING_READS: usize = 4;
+static PENDING_READS: LazyLock<ConcurrencyLimiter<NodeId>> = LazyLock::new(Default::default);
 
 #[tonic::async_trait]
 impl VolumeTransfer for VolumesApi {
@@ -22,6 +30,7 @@ impl VolumeTransfer for VolumesApi {
         request: Request<Streaming<VolumeChunk>>,
     ) -> Reply<Self::ReadVolumeStream> {
         let caller = calling_node(&request)?.node;
+        let _permit = PENDING_READS.semaphore_for(caller, MAX_PENDING_READS).acquire_owned().await;
         let (header, index) = split_header(request).await?;
         Ok(respond(self.steps.read_volume(caller, header, index).await?))
     }
