@@ -63,6 +63,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent requests per connection. Each may buffer a partial message.
 const MAX_STREAMS: u32 = 200;
+/// Maximum size of a message in a volume transfer request. Agents send half as much.
+const MAX_CHUNK_BYTES: usize = 512 << 10;
 /// Maximum number of request headers: the registry port's limit plus those that a forwarding node
 /// adds.
 const MAX_HEADER_COUNT: usize = 110;
@@ -126,7 +128,10 @@ impl Apis {
         let routes = Routes::new(ContainersServer::new(self.containers))
             .add_service(ImagesServer::new(self.images))
             .add_service(BuildsServer::new(self.builds))
-            .add_service(VolumeTransferServer::new(self.volumes.clone()))
+            .add_service(
+                VolumeTransferServer::new(self.volumes.clone())
+                    .max_decoding_message_size(MAX_CHUNK_BYTES),
+            )
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
             .add_service(StatsServer::new(self.stats))

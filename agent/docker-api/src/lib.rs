@@ -2,7 +2,7 @@
 //!
 //! Handlers act only through a [`Transport`](shoal_rpc::client::Transport), so the native API
 //! authorizes and routes every call, and this crate keeps no state between requests. Of Shoal's
-//! crates it may depend on `shoal-proto`, `shoal-rpc` and `shoal-docker`.
+//! crates it may depend on `shoal-proto`, `shoal-rpc`, `shoal-docker` and `shoal-deploy`.
 
 mod build;
 mod cancellation;

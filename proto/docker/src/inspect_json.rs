@@ -5,11 +5,14 @@ mod cluster;
 mod container;
 mod image;
 mod network_volume;
+mod service_container;
+mod service_spec;
 
 pub use cluster::{node, payload, service, task};
 pub use container::container;
 pub use image::{image, image_summary};
 pub use network_volume::{network, node_network, volume};
+pub use service_spec::service_spec;
 
 use shoal_proto::{ProtoDuration, Timestamp};
 

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::LazyLock;
 
 use futures_util::{StreamExt, TryStreamExt};
+use shoal_proto::NodeId;
 use shoal_proto::v1::VolumeChunk;
 use shoal_proto::v1::volume_transfer_server::VolumeTransfer;
 use shoal_rpc::auth::calling_node;
-use shoal_proto::NodeId;
 use shoal_rpc::limit::concurrency::ConcurrencyLimiter;
 use tonic::{Request, Response, Status, Streaming};
 

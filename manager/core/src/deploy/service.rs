@@ -102,6 +102,9 @@ pub fn update_service(
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;
     let mut new = revision::with_spec(store, service, spec, "updated", context);
+    if new.service.spec.mode != service.spec.mode {
+        reopen_job(&mut new.service);
+    }
     match new.service.spec_version == service.spec_version {
         true => new.service = revision::resumed(&new.service, context),
         false => restart_dependents::restart_dependents(store, service, context, changes),
@@ -179,12 +182,16 @@ pub fn scale_service(
     }
     if *service.spec != spec {
         let mut service = Service { spec: Arc::new(spec), ..service.clone() };
-        // The job orchestrator must reevaluate whether the job has finished.
-        service.job.ended_at = None;
-        service.job.message.clear();
+        reopen_job(&mut service);
         changes.update(context, service);
     }
     Ok(())
+}
+
+/// Makes the job orchestrator reevaluate whether a job has finished.
+fn reopen_job(service: &mut Service) {
+    service.job.ended_at = None;
+    service.job.message.clear();
 }
 
 /// Marks a service for removal.

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ContainerSpec, EndpointMode, ManagerState, Meta, Mount, MountType, Node, Payload, PayloadKind,
-    PortSpec, PublishMode, Resources, RestartCondition, Service, ServiceSpec, Task, TaskSpec,
-    UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState,
+    ManagerState, Meta, Node, Payload, PayloadKind, PublishMode, Resources, Service, Task,
+    UpdateState,
 };
 
-use super::{nanoseconds, time};
+use super::service_spec::{endpoint, ports, service_spec, task_spec};
+use super::time;
 use crate::{Value, object};
 
 fn version(meta: &Meta) -> Value {
     object! { "Index": meta.version }
 }
 
-fn resources(resources: Option<&Resources>) -> Value {
+pub(super) fn resources(resources: Option<&Resources>) -> Value {
     let Some(resources) = resources else { return Value::Struct(Vec::new()) };
     object! {
         "NanoCPUs": Value::from(resources.nano_cpus).or_omitted(),
@@ -109,21 +109,29 @@ pub fn service(service: &Service) -> Value {
     let spec = service.spec.clone().unwrap_or_default();
     let meta = service.meta.unwrap_or_default();
     let vip = |vip: &shoal_proto::v1::Vip| {
-        object! { "NetworkID": &vip.network_id, "Addr": &vip.address }
+        object! { "NetworkID": &vip.network_id, "Addr": format!("{}/{}", vip.address, vip.prefix_length) }
     };
     let update = service.update.clone().unwrap_or_default();
+    let job = service.job.clone().unwrap_or_default();
     let before = service.revisions.iter().rev().nth(1).and_then(|revision| revision.spec.as_ref());
     object! {
         "ID": &service.id,
         "Version": version(&meta),
         "CreatedAt": time(meta.created_at.as_ref()),
         "UpdatedAt": time(meta.updated_at.as_ref()),
-        "Spec": self::spec(&spec),
-        "PreviousSpec": before.map_or(Value::OMITTED, self::spec),
+        "Spec": service_spec(&spec),
+        "PreviousSpec": before.map_or(Value::OMITTED, service_spec),
         "Endpoint": object! {
             "Spec": endpoint(&spec),
-            "Ports": service.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one)).collect::<Vec<_>>(),
+            "Ports": ports(&service.ports),
             "VirtualIPs": service.vips.iter().filter(|vip| !vip.stable).map(vip).collect::<Vec<_>>(),
+        },
+        "JobStatus": match spec.mode.and_then(|mode| mode.mode) {
+            Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => object! {
+                "JobIteration": object! { "Index": job.iteration },
+                "LastExecution": time(job.started_at.as_ref()),
+            },
+            _ => Value::OMITTED,
         },
         "UpdateStatus": match update.state() {
             UpdateState::None => Value::OMITTED,
@@ -135,201 +143,10 @@ pub fn service(service: &Service) -> Value {
                     other => other.to_string(),
                 },
                 "StartedAt": time(update.started_at.as_ref()),
-                "CompletedAt": time(update.ended_at.as_ref()),
+                "CompletedAt": update.ended_at.map_or(Value::OMITTED, |at| time(Some(&at)).into()),
                 "Message": &update.message,
             },
         },
-    }
-}
-
-fn spec(spec: &ServiceSpec) -> Value {
-    let mode = match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
-        Some(Mode::Replicated(mode)) => {
-            object! { "Replicated": object! { "Replicas": mode.replicas } }
-        }
-        None => object! { "Replicated": object! { "Replicas": 1 } },
-        Some(Mode::Global(_)) => object! { "Global": Value::Struct(Vec::new()) },
-        Some(Mode::ReplicatedJob(mode)) => object! {
-            "ReplicatedJob": object! {
-                "MaxConcurrent": mode.max_concurrent,
-                "TotalCompletions": mode.total_completions,
-            },
-        },
-        Some(Mode::GlobalJob(_)) => object! { "GlobalJob": Value::Struct(Vec::new()) },
-    };
-    object! {
-        "Name": &spec.name,
-        "Labels": spec.labels.clone(),
-        "TaskTemplate": task_spec(&spec.task.clone().unwrap_or_default()),
-        "Mode": mode,
-        "UpdateConfig": spec.update.as_ref().map_or(Value::OMITTED, rollout),
-        "RollbackConfig": spec.rollback.as_ref().map_or(Value::OMITTED, rollout),
-        "EndpointSpec": endpoint(spec),
-        "Schedule": spec.schedule.as_ref().map_or(Value::OMITTED, |schedule| object! {
-            "Cron": &schedule.cron,
-            "TimeZone": &schedule.time_zone,
-            "Suspended": schedule.suspended,
-        }),
-    }
-}
-
-fn rollout(config: &UpdateConfig) -> Value {
-    object! {
-        "Parallelism": config.parallelism.unwrap_or(1),
-        "Delay": nanoseconds(config.delay.as_ref()),
-        "FailureAction": match config.failure_action() {
-            UpdateFailureAction::Pause => "pause",
-            UpdateFailureAction::Continue => "continue",
-            UpdateFailureAction::Rollback => "rollback",
-        },
-        "Monitor": nanoseconds(config.monitor.as_ref()),
-        "MaxFailureRatio": config.max_failure_ratio,
-        "Order": match config.order() {
-            UpdateOrder::StopFirst => "stop-first",
-            UpdateOrder::StartFirst => "start-first",
-        },
-    }
-}
-
-fn endpoint(spec: &ServiceSpec) -> Value {
-    object! {
-        "Mode": match spec.endpoint_mode() {
-            EndpointMode::Vip => "vip",
-            EndpointMode::Dnsrr => "dnsrr",
-        },
-        "Ports": spec.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one)).collect::<Vec<_>>(),
-    }
-}
-
-fn port(port: &PortSpec) -> Value {
-    object! {
-        "Name": Value::from(&port.name).or_omitted(),
-        "Protocol": port.protocol().to_string(),
-        "TargetPort": port.target_port,
-        "PublishedPort": port.published_port,
-        "PublishMode": match port.mode() {
-            PublishMode::Ingress => "ingress",
-            PublishMode::Host => "host",
-        },
-    }
-}
-
-fn task_spec(spec: &TaskSpec) -> Value {
-    let container = spec.container.clone().unwrap_or_default();
-    let limits = container.limits.clone().unwrap_or_default();
-    let limits = Resources {
-        nano_cpus: limits.nano_cpus,
-        memory_bytes: limits.memory_bytes,
-        pids: limits.pids,
-    };
-    let restart = spec.restart.unwrap_or_default();
-    let placement = spec.placement.clone().unwrap_or_default();
-    let spread = placement.spread.iter().map(|over| {
-        object! { "Spread": object! { "SpreadDescriptor": over } }
-    });
-    let network = |network: &shoal_proto::v1::NetworkAttachmentSpec| {
-        object! { "Target": &network.network_id, "Aliases": network.aliases.clone() }
-    };
-    let log = container.log.clone();
-    object! {
-        "ContainerSpec": container_spec(&container),
-        "Resources": object! {
-            "Limits": resources(Some(&limits)),
-            "Reservations": resources(spec.reservations.as_ref()),
-        },
-        "RestartPolicy": object! {
-            "Condition": match restart.condition() {
-                RestartCondition::Any => "any",
-                RestartCondition::OnFailure => "on-failure",
-                RestartCondition::None => "none",
-            },
-            "Delay": nanoseconds(restart.delay.as_ref()),
-            "MaxAttempts": restart.max_attempts,
-            "Window": nanoseconds(restart.window.as_ref()),
-        },
-        "Placement": object! {
-            "Constraints": placement.constraints.clone(),
-            "Preferences": Value::list_or_null(spread.collect::<Vec<_>>()),
-            "MaxReplicas": placement.max_replicas_per_node,
-        },
-        "Networks": spec.networks.iter().map(network).collect::<Vec<_>>(),
-        "LogDriver": log.map_or(Value::OMITTED, |log| {
-            object! { "Name": log.name, "Options": log.options }
-        }),
-        "ForceUpdate": spec.force_update,
-        "Semantics": spec.semantics().to_string(),
-        "OnUnhealthy": spec.on_unhealthy().to_string(),
-    }
-}
-
-fn container_spec(spec: &ContainerSpec) -> Value {
-    let text = |text: &String| Value::from(text).or_omitted();
-    let list = |list: &Vec<String>| Value::list_or_null(list.clone()).or_omitted();
-    let payloads = |kind: PayloadKind| {
-        let wanted = spec.payloads.iter().filter(|payload| payload.kind() == kind);
-        let shown: Vec<Value> = wanted
-            .map(|payload| {
-                let (id, name) = match kind {
-                    PayloadKind::Secret => ("SecretID", "SecretName"),
-                    _ => ("ConfigID", "ConfigName"),
-                };
-                Value::Struct(vec![
-                    ("File", object! { "Name": &payload.target, "Mode": payload.mode }),
-                    (id, (&payload.payload_id).into()),
-                    (name, (&payload.name).into()),
-                ])
-            })
-            .collect();
-        Value::list_or_null(shown).or_omitted()
-    };
-    object! {
-        "Image": &spec.image,
-        "Labels": spec.labels.clone(),
-        "Command": list(&spec.command),
-        "Args": list(&spec.args),
-        "Hostname": text(&spec.hostname),
-        "Env": list(&spec.env),
-        "Dir": text(&spec.working_dir),
-        "User": text(&spec.user),
-        "Groups": list(&spec.group_add),
-        "StopSignal": text(&spec.stop_signal),
-        "TTY": spec.tty,
-        "ReadOnly": spec.read_only,
-        "Mounts": spec.mounts.iter().map(mount).collect::<Vec<_>>(),
-        "StopGracePeriod": match nanoseconds(spec.stop_grace_period.as_ref()) {
-            0 => Value::OMITTED,
-            grace => grace.into(),
-        },
-        "Healthcheck": match &spec.healthcheck {
-            Some(check) if !check.test.is_empty() => object! {
-                "Test": check.test.clone(),
-                "Interval": nanoseconds(check.interval.as_ref()),
-                "Timeout": nanoseconds(check.timeout.as_ref()),
-                "Retries": check.retries,
-            },
-            _ => Value::OMITTED,
-        },
-        "Hosts": list(&spec.extra_hosts),
-        "Secrets": payloads(PayloadKind::Secret),
-        "Configs": payloads(PayloadKind::Config),
-        "Init": spec.init,
-        "Sysctls": spec.sysctls.clone(),
-        "CapabilityAdd": list(&spec.cap_add),
-        "CapabilityDrop": list(&spec.cap_drop),
-    }
-}
-
-fn mount(mount: &Mount) -> Value {
-    object! {
-        "Type": match mount.r#type() {
-            MountType::Volume => "volume",
-            MountType::Bind => "bind",
-            MountType::Tmpfs => "tmpfs",
-            MountType::Image => "image",
-        },
-        "Source": &mount.source,
-        "Target": &mount.target,
-        "ReadOnly": mount.read_only,
     }
 }
 
@@ -343,6 +160,11 @@ pub fn task(task: &Task) -> Value {
             "Addresses": vec![network.address.clone()],
         }
     });
+    let on_host = task
+        .ports
+        .iter()
+        .filter(|port| port.mode() == PublishMode::Host && port.published_port != 0);
+    let on_host: Vec<_> = on_host.chain(&status.ports).cloned().collect();
     let labels: BTreeMap<String, String> = BTreeMap::new();
     object! {
         "ID": &task.id,
@@ -353,19 +175,24 @@ pub fn task(task: &Task) -> Value {
         "Spec": task_spec(&task.spec.clone().unwrap_or_default()),
         "ServiceID": &task.service_id,
         "Slot": task.slot,
-        "NodeID": &task.node_id,
+        "NodeID": if task.node_id.is_empty() { &task.pinned_node_id } else { &task.node_id },
         "Status": object! {
             "Timestamp": time(status.since.as_ref()),
             "State": status.state().to_string(),
             "Message": &status.message,
             "Err": Value::from(&status.error).or_omitted(),
             "ContainerStatus": object! {
-                "ContainerID": &status.container_id,
+                "ContainerID": shoal_proto::docker_id(&status.container_id),
                 "PID": status.pid,
                 "ExitCode": status.exit_code.unwrap_or_default(),
             },
+            "PortStatus": object! { "Ports": ports(&on_host).or_omitted() },
         },
-        "DesiredState": task.desired_state().to_string(),
+        "DesiredState": crate::status::desired(task).to_string(),
+        "JobIteration": match task.job_iteration {
+            0 => Value::OMITTED,
+            index => object! { "Index": index },
+        },
         "NetworksAttachments": attached.collect::<Vec<_>>(),
     }
 }

@@ -1,0 +1,133 @@
+//! The cluster as a swarm: `/swarm`, the `Swarm` object of `/info`, and cluster events.
+
+use std::future::ready;
+
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{any, get};
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use serde_json::{Value, json};
+use shoal_docker::inspect_json::without_port;
+use shoal_docker::text::rfc3339;
+use shoal_proto::StatusExt as _;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::{
+    ErrorReason, GetClusterRequest, GetEngineInfoRequest, GetInfoRequest, HistoryEntry,
+    ListNodesRequest, WatchHistoryRequest,
+};
+use shoal_rpc::client::Client;
+use tonic::Status;
+
+use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::response::Json;
+
+/// The kinds of cluster events that Docker has.
+const EVENT_KINDS: [&str; 5] = ["service", "node", "secret", "config", "network"];
+
+const UNSUPPORTED: [(&str, &str); 6] = [
+    ("/swarm/init", "this node is already part of a swarm; add nodes with `ctl node add`"),
+    ("/swarm/join", "run `ctl cluster join-token` on a manager and follow its instructions"),
+    ("/swarm/leave", "use `ctl node rm` on a manager"),
+    ("/swarm/update", "use `ctl cluster update`"),
+    ("/swarm/unlock", "use `ctl cluster unlock`"),
+    ("/swarm/unlockkey", "use `ctl cluster unlock-key`"),
+];
+
+pub(super) fn routes() -> Router<Api> {
+    let router = Router::new().route("/swarm", get(inspect));
+    UNSUPPORTED.into_iter().fold(router, |router, (path, alternative)| {
+        router.route(path, any(move || ready(ApiError::unsupported(path, alternative))))
+    })
+}
+
+/// Leaves the join tokens empty: Docker cannot use them, and each read would be an audit event.
+async fn inspect(State(mut api): State<Api>) -> Result<Json<Value>> {
+    let mut swarm = describe(&mut api.client).await?;
+    swarm["JoinTokens"] = json!({ "Worker": "", "Manager": "" });
+    Ok(Json(swarm))
+}
+
+async fn describe(client: &mut Client) -> Result<Value, Status> {
+    let cluster = client.control.get_cluster(GetClusterRequest {}).await?.into_inner();
+    let spec = cluster.spec.unwrap_or_default();
+    let created = rfc3339(&cluster.created_at.unwrap_or_default());
+    let validity = std_duration(&spec.certificate_validity.unwrap_or_default());
+    Ok(json!({
+        "ID": cluster.id,
+        "Version": { "Index": 1 },
+        "CreatedAt": created,
+        "UpdatedAt": created,
+        "Spec": {
+            "Name": "default",
+            "Labels": {},
+            "Orchestration": {},
+            "Raft": {},
+            "Dispatcher": {},
+            "CAConfig": { "NodeCertExpiry": i64::try_from(validity.as_nanos()).ok() },
+            "TaskDefaults": {},
+            "EncryptionConfig": { "AutoLockManagers": spec.autolock },
+        },
+        "TLSInfo": { "TrustRoot": cluster.root_pem },
+        "RootRotationInProgress": !cluster.next_root_pem.is_empty(),
+    }))
+}
+
+/// Returns a client that reads this manager's own state, and so works without a quorum.
+fn stale_reader(api: &Api) -> Client {
+    Client::new(api.client.transport().with_metadata("shoal-read", "stale"))
+}
+
+/// Returns the `Swarm` object of `/info`.
+pub(crate) async fn info(api: &mut Api) -> Value {
+    let status = match manager_info(stale_reader(api)).await {
+        Ok(info) => return info,
+        Err(status) => status,
+    };
+    let (state, error) = match status.error_info().unwrap_or_default().reason {
+        ErrorReason::NotManager => ("active", ""),
+        ErrorReason::ManagerLocked => ("locked", ""),
+        _ => ("pending", status.message()),
+    };
+    let engine = api.client.containers.get_engine_info(GetEngineInfoRequest::default()).await;
+    json!({
+        "NodeID": engine.map(|engine| engine.into_inner().node_id).unwrap_or_default(),
+        "NodeAddr": "",
+        "LocalNodeState": state,
+        "ControlAvailable": false,
+        "Error": error,
+        "RemoteManagers": [],
+    })
+}
+
+async fn manager_info(mut client: Client) -> Result<Value, Status> {
+    let info = client.control.get_info(GetInfoRequest {}).await?.into_inner();
+    let cluster = describe(&mut client).await?;
+    let constraints = vec!["node.role==manager".to_owned()];
+    let managers = client.list(ListNodesRequest { constraints, ..Default::default() }).await?;
+    let managers = managers
+        .into_iter()
+        .map(|node| json!({ "NodeID": node.id, "Addr": node.status.unwrap_or_default().address }));
+    Ok(json!({
+        "NodeID": info.node_id,
+        "NodeAddr": without_port(&info.advertise_address),
+        "LocalNodeState": "active",
+        "ControlAvailable": true,
+        "Error": "",
+        "RemoteManagers": managers.collect::<Value>(),
+        "Nodes": info.nodes,
+        "Managers": info.managers,
+        "Cluster": cluster,
+    }))
+}
+
+/// Streams the cluster events that Docker reports with the scope `swarm`. A worker has none.
+pub(crate) fn events(api: &Api, request: WatchHistoryRequest) -> BoxStream<'static, HistoryEntry> {
+    let mut control = stale_reader(api).control;
+    stream::once(async move { control.watch_history(request).await.ok() })
+        .filter_map(ready)
+        .flat_map(tonic::Response::into_inner)
+        .filter_map(|entry| ready(entry.ok().filter(|entry| EVENT_KINDS.contains(&&*entry.kind))))
+        .boxed()
+}

@@ -1,0 +1,140 @@
+use serde_json::json;
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{HttpRoute, PayloadKind, ReplicatedMode, Semantics, ServiceMode};
+
+use super::*;
+
+const LATEST: ApiVersion = ApiVersion(1, 51);
+
+/// Returns a spec with settings that Docker's API lacks.
+fn native() -> ServiceSpec {
+    let mount = |name: &str| Mount {
+        source: name.into(),
+        target: format!("/{name}"),
+        disposable: true,
+        subpath: "part".into(),
+        ..Default::default()
+    };
+    let payload = |kind: PayloadKind, env: &str| PayloadReference {
+        kind: kind.into(),
+        name: "p".into(),
+        env: env.into(),
+        ..Default::default()
+    };
+    let container = ContainerSpec {
+        image: "docker.io/library/web".into(),
+        set_command: true,
+        privileged: true,
+        no_new_privileges: true,
+        env: vec!["B=1".into(), "A=2".into()],
+        security: vec!["apparmor=own".into(), "seccomp={}".into()],
+        mounts: vec![mount("b"), mount("a")],
+        payloads: vec![
+            payload(PayloadKind::Files, ""),
+            payload(PayloadKind::Config, "X"),
+            payload(PayloadKind::Config, "Y"),
+            payload(PayloadKind::Secret, ""),
+        ],
+        ..Default::default()
+    };
+    let network = NetworkAttachmentSpec {
+        network_id: "n".into(),
+        address: "10.0.0.9".into(),
+        ..Default::default()
+    };
+    let port = |published_port, extra_ports| PortSpec {
+        published_port,
+        target_port: published_port,
+        extra_ports,
+        host_ip: "127.0.0.1".into(),
+        ..Default::default()
+    };
+    ServiceSpec {
+        name: "web".into(),
+        mode: Some(ServiceMode { mode: Some(Mode::Replicated(ReplicatedMode { replicas: 1 })) }),
+        ports: vec![port(90, 0), port(70, 4)],
+        routes: vec![HttpRoute::default()],
+        task: Some(TaskSpec {
+            container: Some(container),
+            networks: vec![network],
+            semantics: Semantics::Compose.into(),
+            fenced: true,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+fn edited(version: ApiVersion, edit: impl FnOnce(&mut Value)) -> ServiceSpec {
+    let mut json = inspect_json::service_spec(&native()).to_json();
+    edit(&mut json);
+    apply(&native(), spec::parse(&Document(json)).unwrap(), version).unwrap()
+}
+
+#[test]
+fn normalization_by_the_client_changes_nothing() {
+    let merged = edited(LATEST, |json| {
+        json["UpdateConfig"] = Value::Null;
+        json["EndpointSpec"]["Ports"].as_array_mut().unwrap().reverse();
+        json["TaskTemplate"]["Placement"]["Platforms"] = json!([{ "OS": "linux" }]);
+        let container = &mut json["TaskTemplate"]["ContainerSpec"];
+        container["Image"] = json!("web:latest");
+        container["Healthcheck"] = json!({});
+        for list in ["Env", "Mounts"] {
+            container[list].as_array_mut().unwrap().reverse();
+        }
+    });
+    assert_eq!(merged, native());
+}
+
+#[test]
+fn old_client_cannot_drop_fields_that_it_does_not_know() {
+    let forget = |json: &mut Value| {
+        clear(json, "TaskTemplate.ContainerSpec.Mounts.VolumeOptions.Subpath");
+        clear(json, "TaskTemplate.ContainerSpec.Privileges");
+    };
+    assert_eq!(edited(ApiVersion(1, 41), forget), native());
+    let container = edited(LATEST, forget).task.unwrap().container.unwrap();
+    assert!(container.mounts[0].subpath.is_empty() && container.security == ["apparmor=own"]);
+}
+
+#[test]
+fn edited_elements_keep_their_native_settings() {
+    let merged = edited(LATEST, |json| {
+        json["EndpointSpec"]["Ports"][0]["PublishedPort"] = json!(91);
+        json["TaskTemplate"]["Networks"][0]["Aliases"] = json!(["alias"]);
+        let mounts = &mut json["TaskTemplate"]["ContainerSpec"]["Mounts"];
+        mounts[0]["ReadOnly"] = json!(true);
+        mounts[1]["Source"] = json!("other");
+    });
+    let mut expected = native();
+    expected.ports[0].published_port = 91;
+    let task = expected.task.as_mut().unwrap();
+    task.networks[0].aliases.push("alias".into());
+    let mounts = &mut task.container.as_mut().unwrap().mounts;
+    (mounts[0].read_only, mounts[1].disposable, mounts[1].source) = (true, false, "other".into());
+    assert_eq!(merged, expected);
+}
+
+/// Fails if the parser, the view and the merge do not cover the same fields.
+#[test]
+fn every_field_can_be_read_back_set_and_cleared() {
+    let parse = |json: &str| spec::parse(&Document::parse(json.as_bytes()).unwrap()).unwrap();
+    let (full, empty) = (parse(include_str!("full_spec.json")), parse("{}"));
+    assert_eq!(parse(&inspect_json::service_spec(&full).to_json_text()), full);
+    assert_eq!(apply(&empty, full.clone(), LATEST).unwrap(), full);
+    assert_eq!(apply(&full, empty.clone(), LATEST).unwrap(), empty);
+}
+
+#[test]
+fn unsupported_isolation_and_data_settings_are_refused() {
+    for container in [
+        json!({ "Isolation": "hyperv" }),
+        json!({ "Privileges": { "SELinuxContext": { "Level": "s0" } } }),
+        json!({ "Mounts": [{ "Type": "cluster", "Target": "/a" }] }),
+        json!({ "Mounts": [{ "Type": "volume", "Target": "/a", "VolumeOptions": { "DriverConfig": { "Name": "x" } } }] }),
+    ] {
+        let document = Document(json!({ "TaskTemplate": { "ContainerSpec": container } }));
+        assert_eq!(spec::parse(&document).unwrap_err().status, 501, "{container}");
+    }
+}

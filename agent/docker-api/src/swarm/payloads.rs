@@ -1,0 +1,170 @@
+//! Secret and config endpoints.
+
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use shoal_docker::filter::{Filter, has_label, passes_filters};
+use shoal_docker::inspect_json;
+use shoal_proto::v1::{self, Payload, PayloadKind};
+
+use super::spec::Driver;
+use super::{Labels, choice, current_version, removed_labels};
+use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::{Document, Query};
+use crate::response::Json;
+
+/// Shorter names are not taken for ID prefixes, because `docker stack deploy` overwrites the object
+/// that it finds under a name.
+const MIN_ID_PREFIX_LEN: usize = 6;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Body {
+    name: String,
+    labels: Labels,
+    data: String,
+    templating: Driver,
+}
+
+pub(super) fn routes(kind: PayloadKind) -> Router<Api> {
+    Router::new()
+        .route(&format!("/{kind}s"), get(list))
+        .route(&format!("/{kind}s/create"), post(create))
+        .route(&format!("/{kind}s/{{id}}"), get(inspect).delete(remove))
+        .route(&format!("/{kind}s/{{id}}/update"), post(update))
+        .route_layer(Extension(kind))
+}
+
+fn parse(document: &Document) -> Result<(v1::PayloadSpec, Vec<u8>)> {
+    document.refuse(&[("Driver", "pass the secret's data")])?;
+    let Body { name, labels, data, templating } = document.decode()?;
+    let is_template =
+        choice("Templating.Name", &templating.name, &[("none", false), ("golang", true)])?;
+    let data = BASE64_STANDARD.decode(data);
+    let data = data.map_err(|_| ApiError::bad_request("invalid Data: expected base64"))?;
+    Ok((v1::PayloadSpec { name, labels, is_template, ..Default::default() }, data))
+}
+
+async fn all(api: &mut Api, kind: PayloadKind) -> Result<Vec<Payload>> {
+    let summaries = match kind {
+        PayloadKind::Secret => api.client.list(v1::ListSecretsRequest::default()).await?,
+        _ => api.client.list(v1::ListConfigsRequest::default()).await?,
+    };
+    Ok(summaries.into_iter().filter_map(|summary| summary.payload).collect())
+}
+
+async fn find_exact(api: &mut Api, kind: PayloadKind, id: String) -> Result<Payload> {
+    let summary = if kind == PayloadKind::Secret {
+        let request = v1::GetSecretRequest { secret: id };
+        api.client.secrets.get_secret(request).await?.into_inner().secret
+    } else {
+        let request = v1::GetConfigRequest { config: id };
+        api.client.configs.get_config(request).await?.into_inner().config
+    };
+    Ok(summary.and_then(|summary| summary.payload).unwrap_or_default())
+}
+
+/// Finds a payload by name, ID or unique ID prefix.
+async fn find(api: &mut Api, kind: PayloadKind, id: String) -> Result<Payload> {
+    let missing = match find_exact(api, kind, id.clone()).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND && id.len() >= MIN_ID_PREFIX_LEN => {
+            error
+        }
+        found => return found,
+    };
+    let mut candidates = all(api, kind).await?;
+    candidates.retain(|payload| payload.id.starts_with(&id));
+    match &candidates[..] {
+        [only] => find_exact(api, kind, only.id.clone()).await,
+        _ => Err(missing),
+    }
+}
+
+async fn list(
+    State(mut api): State<Api>,
+    Extension(kind): Extension<PayloadKind>,
+    query: Query,
+) -> Result<Json<Value>> {
+    let filters = query.filters(&["id", "name", "names", "label"])?;
+    let mut payloads = all(&mut api, kind).await?;
+    payloads.retain(|payload| {
+        let Some(spec) = &payload.spec else { return false };
+        passes_filters(&filters, |Filter { key, value }| match *key {
+            "id" => payload.id.starts_with(value),
+            "name" => spec.name.starts_with(value),
+            "names" => spec.name == *value,
+            _ => has_label(&spec.labels, value),
+        })
+    });
+    Ok(Json(payloads.iter().map(|payload| inspect_json::payload(payload).to_json()).collect()))
+}
+
+async fn inspect(
+    State(mut api): State<Api>,
+    Extension(kind): Extension<PayloadKind>,
+    Path(id): Path<String>,
+) -> Result<Json<Value>> {
+    Ok(Json(inspect_json::payload(&find(&mut api, kind, id).await?).to_json()))
+}
+
+async fn create(
+    State(mut api): State<Api>,
+    Extension(kind): Extension<PayloadKind>,
+    document: Document,
+) -> Result<(StatusCode, Json<Value>)> {
+    let (v1::PayloadSpec { name, labels, is_template, .. }, data) = parse(&document)?;
+    let id = if kind == PayloadKind::Secret {
+        let request = v1::CreateSecretRequest { name, data, labels, is_template };
+        api.client.secrets.create_secret(request).await?.into_inner().id
+    } else {
+        let request = v1::CreateConfigRequest { name, data, labels, is_template };
+        api.client.configs.create_config(request).await?.into_inner().id
+    };
+    Ok((StatusCode::CREATED, Json(json!({ "ID": id }))))
+}
+
+/// Replaces the labels. New data, which Docker would reject, creates a new version.
+async fn update(
+    State(mut api): State<Api>,
+    Extension(kind): Extension<PayloadKind>,
+    Path(id): Path<String>,
+    query: Query,
+    document: Document,
+) -> Result<()> {
+    let Payload { id, meta, spec, .. } = find(&mut api, kind, id).await?;
+    current_version(&query, meta)?;
+    let (old, (new, data)) = (spec.unwrap_or_default(), parse(&document)?);
+    if (&new.name, new.is_template) != (&old.name, old.is_template) {
+        return Err(ApiError::bad_request("only updates to Labels and Data are allowed"));
+    }
+    let data = Some(data).filter(|data| !data.is_empty());
+    let (remove_labels, add_labels) = (removed_labels(old.labels, &new.labels), new.labels);
+    if kind == PayloadKind::Secret {
+        let request = v1::UpdateSecretRequest { secret: id, data, add_labels, remove_labels };
+        api.client.secrets.update_secret(request).await?;
+    } else {
+        let request = v1::UpdateConfigRequest { config: id, data, add_labels, remove_labels };
+        api.client.configs.update_config(request).await?;
+    }
+    Ok(())
+}
+
+async fn remove(
+    State(mut api): State<Api>,
+    Extension(kind): Extension<PayloadKind>,
+    Path(id): Path<String>,
+) -> Result<StatusCode> {
+    let id = find(&mut api, kind, id).await?.id;
+    if kind == PayloadKind::Secret {
+        api.client.secrets.remove_secret(v1::RemoveSecretRequest { secret: id }).await?;
+    } else {
+        api.client.configs.remove_config(v1::RemoveConfigRequest { config: id }).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}

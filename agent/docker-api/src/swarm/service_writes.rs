@@ -1,0 +1,122 @@
+//! Creates, updates, rolls back and removes services.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{Path, State};
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
+use shoal_proto::v1::{
+    CreateServiceRequest, GetNetworkRequest, ImageOrigin, RegistryAuth, RemoveServiceRequest,
+    RollbackServiceRequest, ServiceSpec, UpdateServiceRequest,
+};
+
+use super::services::{find, find_any};
+use super::{choice, current_version, merge, spec, update_error};
+use crate::Api;
+use crate::error::Result;
+use crate::images::registry_auth;
+use crate::request::{Document, Query};
+use crate::response::Json;
+use crate::version::ApiVersion;
+
+/// How long a new service waits for a removed service to release its name.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn create(
+    State(mut api): State<Api>,
+    headers: HeaderMap,
+    document: Document,
+) -> Result<(StatusCode, Json<Value>)> {
+    let mut spec = parse(&mut api, &document).await?;
+    if spec.name.is_empty() {
+        spec.name = format!("service-{:08x}", RandomState::new().hash_one(0) as u32);
+    }
+    // After a timeout, the native call explains that the name is still in use.
+    let _ = tokio::time::timeout(REMOVAL_TIMEOUT, await_removal(&mut api, &spec.name)).await;
+    let registry_auth = registry_auth(&headers, image(&spec))?;
+    let mut warnings = pin_image(&api, &mut spec, None, registry_auth.as_ref()).await;
+    let request = CreateServiceRequest { spec: Some(spec), registry_auth };
+    let created = api.client.control.create_service(request).await?.into_inner();
+    warnings.extend(created.warnings);
+    let id = created.service.unwrap_or_default().id;
+    Ok((StatusCode::CREATED, Json(json!({ "ID": id, "Warnings": warnings }))))
+}
+
+async fn await_removal(api: &mut Api, name: &str) {
+    while find_any(api, name).await.is_ok_and(|service| service.removing) {
+        tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn update(
+    State(mut api): State<Api>,
+    Path(id): Path<String>,
+    Extension(api_version): Extension<ApiVersion>,
+    query: Query,
+    headers: HeaderMap,
+    document: Document,
+) -> Result<Json<Value>> {
+    let service = find(&mut api, &id).await?;
+    let version = current_version(&query, service.meta)?;
+    if choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])? {
+        let request = RollbackServiceRequest { service: service.id, revision: 0 };
+        api.client.control.rollback_service(request).await?;
+        return Ok(Json(json!({ "Warnings": [] })));
+    }
+    let current = service.spec.unwrap_or_default();
+    let mut spec = merge::apply(&current, parse(&mut api, &document).await?, api_version)?;
+    let registry_auth = registry_auth(&headers, image(&spec))?;
+    let mut warnings = pin_image(&api, &mut spec, Some(&current), registry_auth.as_ref()).await;
+    let request =
+        UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
+    let updated = api.client.control.update_service(request).await.map_err(update_error)?;
+    warnings.extend(updated.into_inner().warnings);
+    Ok(Json(json!({ "Warnings": warnings })))
+}
+
+pub(super) async fn remove(State(mut api): State<Api>, Path(id): Path<String>) -> Result<()> {
+    let service = find(&mut api, &id).await?.id;
+    api.client.control.remove_service(RemoveServiceRequest { service }).await?;
+    Ok(())
+}
+
+/// Parses a spec and resolves its networks to IDs, so that it is comparable with a stored spec.
+async fn parse(api: &mut Api, document: &Document) -> Result<ServiceSpec> {
+    let mut spec = spec::parse(document)?;
+    for attached in &mut spec.task.get_or_insert_default().networks {
+        let request = GetNetworkRequest { network: attached.network_id.clone() };
+        let found = api.client.control.get_network(request).await?.into_inner();
+        attached.network_id = found.network.unwrap_or_default().id;
+    }
+    Ok(spec)
+}
+
+fn image(spec: &ServiceSpec) -> &str {
+    let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
+    container.map_or("", |container| &container.image)
+}
+
+/// Pins a new image as `ctl` does, so that other nodes can get an image that was built on this node.
+/// Returns warnings.
+async fn pin_image(
+    api: &Api,
+    spec: &mut ServiceSpec,
+    current: Option<&ServiceSpec>,
+    login: Option<&RegistryAuth>,
+) -> Vec<String> {
+    if current.map_or("", image) == image(spec) {
+        return Vec::new();
+    }
+    spec.task.get_or_insert_default().set_image_origin(ImageOrigin::Registry);
+    let warnings = Mutex::new(Vec::new());
+    let target = PinTarget { spec, current: current.and_then(DeployedImage::of) };
+    let warn = |event: shoal_deploy::Event| warnings.lock().push(event.to_string());
+    let credentials = |_: &str| login.cloned();
+    pin(&api.client, vec![target], ResolvePolicy::Always, true, &credentials, &warn).await;
+    warnings.into_inner()
+}

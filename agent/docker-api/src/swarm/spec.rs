@@ -1,0 +1,176 @@
+//! Converts Docker's `swarm.ServiceSpec` to a native spec. The reverse is
+//! [`shoal_docker::inspect_json::service_spec`].
+
+mod container;
+mod mount;
+mod task;
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::net::port::coalesce;
+use shoal_proto::v1::service_mode::Mode;
+use shoal_proto::v1::{
+    self, EndpointMode, PortProtocol, PublishMode, UpdateFailureAction, UpdateOrder,
+};
+
+use super::{Labels, choice};
+use crate::error::{ApiError, Result};
+use crate::request::Document;
+
+const USE_CTL: &str = "set it in a compose file and use `ctl deploy`";
+const UNSUPPORTED: [(&str, &str); 13] = [
+    ("TaskTemplate.PluginSpec", "run a container instead"),
+    ("TaskTemplate.NetworkAttachmentSpec", "use `docker network connect`"),
+    ("TaskTemplate.ContainerSpec.Privileges.CredentialSpec", "it is for Windows; use a secret"),
+    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.User", USE_CTL),
+    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Role", USE_CTL),
+    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Type", USE_CTL),
+    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Level", USE_CTL),
+    ("TaskTemplate.ContainerSpec.Mounts.ClusterOptions", "use a local or NFS volume"),
+    ("TaskTemplate.Resources.Reservations.GenericResources.NamedResourceSpec", "reserve a count"),
+    ("TaskTemplate.Resources.SwapBytes", USE_CTL),
+    ("TaskTemplate.Resources.MemorySwappiness", USE_CTL),
+    ("TaskTemplate.Networks.DriverOpts", USE_CTL),
+    ("Networks.DriverOpts", USE_CTL),
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ServiceSpec {
+    name: String,
+    labels: Labels,
+    task_template: task::TaskSpec,
+    mode: ServiceMode,
+    update_config: Option<UpdateConfig>,
+    rollback_config: Option<UpdateConfig>,
+    /// The deprecated location of `TaskTemplate.Networks`.
+    networks: Vec<task::Attachment>,
+    endpoint_spec: EndpointSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ServiceMode {
+    replicated: Option<Counts>,
+    global: Option<IgnoredAny>,
+    replicated_job: Option<Counts>,
+    global_job: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Counts {
+    replicas: Option<u64>,
+    max_concurrent: Option<u64>,
+    total_completions: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct UpdateConfig {
+    parallelism: u64,
+    delay: u64,
+    failure_action: String,
+    monitor: u64,
+    max_failure_ratio: f64,
+    order: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EndpointSpec {
+    mode: String,
+    ports: Vec<Port>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Port {
+    name: String,
+    protocol: String,
+    target_port: u32,
+    published_port: u32,
+    publish_mode: String,
+}
+
+/// A log, volume or template driver.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Driver {
+    pub(super) name: String,
+    options: Labels,
+}
+
+/// Parses a service spec. The managers validate the result.
+pub(super) fn parse(document: &Document) -> Result<v1::ServiceSpec> {
+    document.refuse(&UNSUPPORTED)?;
+    let spec: ServiceSpec = document.decode()?;
+    let modes = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
+    let ports: Vec<_> = spec.endpoint_spec.ports.into_iter().map(port).collect::<Result<_>>()?;
+    Ok(v1::ServiceSpec {
+        name: spec.name,
+        labels: spec.labels,
+        task: Some(task::convert(spec.task_template, spec.networks)?),
+        mode: Some(v1::ServiceMode { mode: Some(mode(spec.mode)?) }),
+        ports: coalesce(&ports),
+        endpoint_mode: choice("EndpointSpec.Mode", &spec.endpoint_spec.mode, &modes)?.into(),
+        update: spec.update_config.as_ref().map(update_config).transpose()?,
+        rollback: spec.rollback_config.as_ref().map(update_config).transpose()?,
+        ..Default::default()
+    })
+}
+
+/// Converts nanoseconds, of which 0 selects the default.
+fn duration(nanoseconds: u64) -> Option<ProtoDuration> {
+    (nanoseconds > 0).then(|| proto_duration(Duration::from_nanos(nanoseconds)))
+}
+
+fn mode(mode: ServiceMode) -> Result<Mode> {
+    match (mode.replicated, mode.global, mode.replicated_job, mode.global_job) {
+        (counts, None, None, None) => {
+            let replicas = counts.and_then(|counts| counts.replicas).unwrap_or(1);
+            Ok(Mode::Replicated(v1::ReplicatedMode { replicas }))
+        }
+        (None, Some(_), None, None) => Ok(Mode::Global(v1::GlobalMode {})),
+        (None, None, Some(counts), None) => {
+            let max_concurrent = counts.max_concurrent.unwrap_or(1);
+            let total_completions = counts.total_completions.unwrap_or(max_concurrent);
+            Ok(Mode::ReplicatedJob(v1::ReplicatedJobMode { max_concurrent, total_completions }))
+        }
+        (None, None, None, Some(_)) => Ok(Mode::GlobalJob(v1::GlobalJobMode {})),
+        _ => Err(ApiError::bad_request("invalid Mode: specify only one service mode")),
+    }
+}
+
+fn update_config(config: &UpdateConfig) -> Result<v1::UpdateConfig> {
+    use UpdateFailureAction::{Continue, Pause, Rollback};
+    let actions = [("pause", Pause), ("continue", Continue), ("rollback", Rollback)];
+    let orders = [("stop-first", UpdateOrder::StopFirst), ("start-first", UpdateOrder::StartFirst)];
+    Ok(v1::UpdateConfig {
+        parallelism: Some(config.parallelism),
+        delay: duration(config.delay),
+        failure_action: choice("FailureAction", &config.failure_action, &actions)?.into(),
+        monitor: duration(config.monitor),
+        max_failure_ratio: config.max_failure_ratio,
+        order: choice("Order", &config.order, &orders)?.into(),
+        progress_deadline: None,
+    })
+}
+
+fn port(port: Port) -> Result<v1::PortSpec> {
+    use PortProtocol::{Sctp, Tcp, Udp};
+    let protocols = [("tcp", Tcp), ("udp", Udp), ("sctp", Sctp)];
+    let modes = [("ingress", PublishMode::Ingress), ("host", PublishMode::Host)];
+    Ok(v1::PortSpec {
+        name: port.name,
+        protocol: choice("Protocol", &port.protocol, &protocols)?.into(),
+        target_port: port.target_port,
+        published_port: port.published_port,
+        mode: choice("PublishMode", &port.publish_mode, &modes)?.into(),
+        ..Default::default()
+    })
+}

@@ -1,0 +1,171 @@
+//! Converts Docker's `swarm.TaskSpec`.
+
+use serde::Deserialize;
+use shoal_proto::v1::{self, RestartCondition};
+
+use super::container::{self, ContainerSpec};
+use super::{Driver, duration};
+use crate::error::{ApiError, Result};
+use crate::swarm::choice;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct TaskSpec {
+    container_spec: ContainerSpec,
+    resources: Requirements,
+    restart_policy: RestartPolicy,
+    placement: Placement,
+    networks: Vec<Attachment>,
+    log_driver: Option<Driver>,
+    force_update: u64,
+    runtime: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Attachment {
+    target: String,
+    aliases: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Requirements {
+    limits: Resources,
+    reservations: Resources,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Resources {
+    nano_cpus: i64,
+    memory_bytes: i64,
+    pids: i64,
+    generic_resources: Vec<GenericResource>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct GenericResource {
+    discrete_resource_spec: DiscreteResource,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct DiscreteResource {
+    kind: String,
+    value: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RestartPolicy {
+    condition: String,
+    delay: u64,
+    max_attempts: u32,
+    window: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Placement {
+    constraints: Vec<String>,
+    preferences: Vec<Preference>,
+    max_replicas: u64,
+    platforms: Vec<Platform>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Preference {
+    spread: Spread,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Spread {
+    spread_descriptor: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Platform {
+    architecture: String,
+    os: String,
+}
+
+/// Converts a task spec. `fallback_networks` apply if it has no networks.
+pub(super) fn convert(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result<v1::TaskSpec> {
+    if !matches!(&*task.runtime, "" | "container") {
+        return Err(ApiError::unsupported("TaskTemplate.Runtime", "run a container instead"));
+    }
+    let mut container = container::convert(task.container_spec)?;
+    let Resources { nano_cpus, memory_bytes, pids, .. } = task.resources.limits;
+    container.limits =
+        Some(v1::ContainerLimits { nano_cpus, memory_bytes, pids, ..Default::default() });
+    container.log = task.log_driver.map(|Driver { name, options }| v1::LogDriver { name, options });
+    let mut networks = Vec::new();
+    let attached = if task.networks.is_empty() { fallback_networks } else { task.networks };
+    for Attachment { target, aliases } in attached {
+        match network_mode(&target) {
+            Some(mode) => mode.clone_into(&mut container.network_mode),
+            None => networks.push(v1::NetworkAttachmentSpec {
+                network_id: target,
+                aliases,
+                ..Default::default()
+            }),
+        }
+    }
+    let Resources { nano_cpus, memory_bytes, generic_resources, .. } = task.resources.reservations;
+    let generic = generic_resources.into_iter().map(|one| one.discrete_resource_spec);
+    let generic = generic.map(|one| v1::GenericReservation { kind: one.kind, count: one.value });
+    Ok(v1::TaskSpec {
+        container: Some(container),
+        reservations: Some(v1::Resources { nano_cpus, memory_bytes, pids: 0 }),
+        generic_reservations: generic.collect(),
+        restart: Some(restart_policy(&task.restart_policy)?),
+        placement: Some(placement(task.placement)),
+        networks,
+        force_update: task.force_update,
+        ..Default::default()
+    })
+}
+
+/// Returns the network mode that the name or ID of a predefined network stands for.
+fn network_mode(target: &str) -> Option<&'static str> {
+    ["host", "none"].into_iter().find(|mode| target == *mode)
+}
+
+fn restart_policy(policy: &RestartPolicy) -> Result<v1::RestartPolicy> {
+    let conditions = [
+        ("any", RestartCondition::Any),
+        ("on-failure", RestartCondition::OnFailure),
+        ("none", RestartCondition::None),
+    ];
+    let condition = choice("RestartPolicy.Condition", &policy.condition, &conditions)?;
+    Ok(v1::RestartPolicy {
+        condition: condition.into(),
+        delay: duration(policy.delay),
+        // Docker accepts a limit that has no effect.
+        max_attempts: if condition == RestartCondition::None { 0 } else { policy.max_attempts },
+        window: duration(policy.window),
+        require_successful_start: false,
+    })
+}
+
+fn placement(placement: Placement) -> v1::Placement {
+    // The CLI copies the platforms of an image index, including those of its attestations.
+    let platforms = placement.platforms.into_iter().filter(|platform| platform.os != "unknown");
+    let platforms = platforms.map(|Platform { architecture, os }| v1::Platform {
+        architecture,
+        os,
+        variant: String::new(),
+    });
+    v1::Placement {
+        constraints: placement.constraints,
+        spread: placement.preferences.into_iter().map(|one| one.spread.spread_descriptor).collect(),
+        max_replicas_per_node: placement.max_replicas,
+        platforms: platforms.collect(),
+        ..Default::default()
+    }
+}
