@@ -13,8 +13,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 NOTICE_FILE = re.compile(r"(licen[cs]e|unlicense|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE)
-# These files cover the scripts of xz, and the alternative to the BSD license of zstd.
-NOT_APPLICABLE = re.compile(r"xz/COPYING\.L?GPL|zstd/COPYING")
+# These files cover tools that are not compiled, and the alternative to the BSD license of zstd.
+NOT_APPLICABLE = re.compile(r"xz/COPYING\.L?GPL|liblz4/(?!lib/)|zstd/COPYING")
 RULE = "=" * 80
 
 
