@@ -24,18 +24,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use tokio::sync::Notify;
 
 pub(crate) use self::destinations::Destinations;
-use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey};
+use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey, TableUsage};
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
 use crate::model::port_range::PortRange;
 
 /// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
 const MAX_FILTERED_DUMPS: usize = 8;
+/// Every dump walks all hash buckets, even empty ones, which costs about as much as reading this
+/// many entries.
+const ENTRIES_PER_DUMP: usize = 1000;
+/// Ratio of the pause after a cleanup to its duration. Every node cleans up after every container
+/// that it can reach, so the exits of a large update must share their dumps.
+const PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Tracks valid flow destinations and deletes stale conntrack entries.
 #[derive(Clone, Default)]
@@ -144,7 +152,7 @@ impl FlowCleaner {
     pub(crate) async fn run(self) {
         loop {
             self.shared.wake.notified().await;
-            let flows = self.clone();
+            let (flows, started) = (self.clone(), Instant::now());
             // On failure, the entries eventually expire.
             match tokio::task::spawn_blocking(move || flows.clean_up()).await {
                 Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
@@ -153,6 +161,7 @@ impl FlowCleaner {
                 }
                 Err(error) => tracing::error!(%error, "conntrack cleanup task failed"),
             }
+            tokio::time::sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
     }
 
@@ -389,7 +398,13 @@ fn dump_filters(
         IpAddr::V4(four) => Some(*four),
         IpAddr::V6(_) => None,
     });
-    match each.collect::<Option<Vec<_>>>().filter(|each| each.len() <= MAX_FILTERED_DUMPS) {
+    let is_cheaper = |each: &Vec<Ipv4Addr>| {
+        let extra_dumps = (each.len() * ends.len()).saturating_sub(1);
+        let is_large = |table: TableUsage| table.used > extra_dumps * ENTRIES_PER_DUMP;
+        extra_dumps == 0
+            || each.len() <= MAX_FILTERED_DUMPS && TableUsage::read().is_none_or(is_large)
+    };
+    match each.collect::<Option<Vec<_>>>().filter(is_cheaper) {
         Some(each) => {
             ends.iter().flat_map(|end| each.iter().map(|address| Some(end(*address)))).collect()
         }

@@ -6,13 +6,13 @@
 //! evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::engine::Engine;
+use crate::kernel::conntrack::TableUsage;
 
 /// Interval between checks of conntrack table usage.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -20,23 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 20;
 /// Containers that use at most the table size divided by this value are never limited.
 const MIN_SHARE_DIVISOR: usize = 64;
-
-/// Usage and capacity of the conntrack table, in entries.
-struct TableUsage {
-    used: usize,
-    size: usize,
-}
-
-impl TableUsage {
-    /// Reads the current usage. Returns `None` if conntrack is not loaded.
-    fn read() -> Option<Self> {
-        let read = |name: &str| {
-            let text = fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
-            text.ok()?.trim().parse().ok()
-        };
-        Some(Self { used: read("count")?, size: read("max")? })
-    }
-}
 
 /// Monitors conntrack usage and limits the heaviest users. Never returns.
 pub(crate) async fn run(engine: Engine) {

@@ -113,6 +113,24 @@ impl Conntrack {
     }
 }
 
+/// Usage and capacity of the conntrack table, in entries.
+pub(crate) struct TableUsage {
+    pub(crate) used: usize,
+    pub(crate) size: usize,
+}
+
+impl TableUsage {
+    /// Reads the current usage. Returns `None` if conntrack is not loaded.
+    pub(crate) fn read() -> Option<Self> {
+        let read = |name: &str| {
+            let text =
+                std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
+            text.ok()?.trim().parse().ok()
+        };
+        Some(Self { used: read("count")?, size: read("max")? })
+    }
+}
+
 /// Builds a filtered dump request from untyped attributes. `ConntrackAttribute::Other` would drop
 /// the `NLA_F_NESTED` flag, which the kernel requires on `CTA_FILTER`.
 fn filter(which: FlowFilter) -> ConntrackMessage {
