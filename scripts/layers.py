@@ -12,7 +12,7 @@ LAYERS = {
     "agent/src/engine": "client_disconnect < node < container < task < standalone < build backup volume_steps < ops",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
-    "agent/network/src": "model < error < kernel < endpoint < overlay < firewall"
+    "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"
     " < conntrack_cleanup < proxy < engine",
 }
 

@@ -430,6 +430,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),
+        key_file: config.data_dir.join("agent/wireguard.key"),
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
         program: runtime.binary_path(),
         firewall: config.firewall,

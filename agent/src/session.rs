@@ -176,6 +176,7 @@ async fn run_session(
     let mut hosts = node.peer_addresses.subscribe();
     let mut conflicts = node.network.port_conflicts();
     conflicts.mark_changed();
+    let mut encryption = node.network.encryption();
     let mut description =
         crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
     description.volumes = volumes.borrow_and_update().clone();
@@ -185,6 +186,7 @@ async fn run_session(
         node.network.host_routes().await?.iter().map(ToString::to_string).collect();
     // Also keep the managers from allocating the node-local subnet.
     description.host_routes.push(node.fabric.network().subnet.to_string());
+    description.set_wireguard(shoal_network::wireguard_kind());
     description.trusted_roots = credentials.current().trusted_roots();
     let mut advertised = node.advertised.clone();
     let announced = announcement.borrow().clone();
@@ -248,10 +250,12 @@ async fn run_session(
                 let port_conflicts = conflicts.borrow_and_update().iter().map(port_conflict).collect();
                 let warnings = Some(warnings.borrow().clone());
                 let warnings = warnings.filter(|warnings| *warnings != Default::default());
-                let inventory = Inventory { warnings, volumes, unschedulable_reason, port_conflicts };
+                let encryption = encryption.borrow().clone();
+                let inventory = Inventory { encryption, warnings, volumes, unschedulable_reason, port_conflicts };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             // The next iteration sends the inventory.
+            Ok(()) = encryption.changed() => conflicts.mark_changed(),
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
             Ok(()) = announcement.changed() => conflicts.mark_changed(),
             report = images.next() => {

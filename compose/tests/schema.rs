@@ -156,10 +156,9 @@ fn samples() -> BTreeMap<&'static str, Value> {
 
 /// Returns unsupported values of otherwise supported attributes, as (path, label in the docs,
 /// value).
-fn refused_values() -> [(&'static str, &'static str, Value); 6] {
+fn refused_values() -> [(&'static str, &'static str, Value); 5] {
     [
         ("networks.*.driver", "weave", json!("weave")),
-        ("networks.*.driver_opts", "encrypted", json!({"encrypted": "true"})),
         ("networks.*.enable_ipv4", "false", json!(false)),
         ("services.*.logging.driver", "splunk", json!("splunk")),
         ("services.*.runtime", "runsc", json!("runsc")),

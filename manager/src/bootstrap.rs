@@ -4,8 +4,9 @@ use std::num::NonZeroU64;
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
+use shoal_core::encryption;
 use shoal_core::store::{Changes, Cluster, Meta, Node, Store};
-use shoal_proto::v1::{ClusterState, NodeRole, NodeSpec, NodeState, NodeStatus};
+use shoal_proto::v1::{ClusterState, EncryptionMode, NodeRole, NodeSpec, NodeState, NodeStatus};
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
@@ -23,6 +24,8 @@ pub struct BootstrapNode {
     pub address: String,
     /// The Raft member ID.
     pub raft_id: NonZeroU64,
+    /// Whether the kernel has WireGuard, in which case a new cluster starts with encryption on.
+    pub has_kernel_wireguard: bool,
 }
 
 /// The initial writes of a manager that has started a single-member Raft group.
@@ -54,6 +57,10 @@ impl Bootstrap {
                 worker_secret: secret(context.bits()),
                 manager_secret: secret(context.bits()),
                 root: Some(ca.root().clone()),
+                encryption: self
+                    .node
+                    .has_kernel_wireguard
+                    .then(|| encryption::new_setting(EncryptionMode::On, 1)),
                 protocol: PROTOCOL_VERSION,
                 ..ClusterState::default()
             };
@@ -64,7 +71,7 @@ impl Bootstrap {
             new.state.epoch = next_epoch(new.state.epoch, context.now);
             changes.update(context, new);
         }
-        let BootstrapNode { node, name, address, raft_id } = &self.node;
+        let BootstrapNode { node, name, address, raft_id, .. } = &self.node;
         match store.node(*node) {
             None => {
                 // Any other nodes in the store come from a backup.

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::bootstrap::Bootstrap;
 use crate::dispatcher::Dispatcher;
 use crate::raft::{Commit, ProposeError, Raft};
-use crate::{alerts, ca_rotation, certificates, membership, random};
+use crate::{alerts, ca_rotation, certificates, encryption, membership, random};
 
 /// Maximum sleep while a timer is pending, because the wall clock may be adjusted.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
@@ -79,6 +79,7 @@ async fn lead(
         () = membership::run(raft) => {}
         () = certificates::run(raft, dispatcher) => {}
         () = ca_rotation::run(raft) => {}
+        () = encryption::run(raft) => {}
         () = dispatcher.watch_nodes(extra_grace) => {}
     }
 }

@@ -10,6 +10,7 @@ pub mod ca;
 mod ca_rotation;
 mod certificates;
 mod dispatcher;
+mod encryption;
 mod gate;
 mod join;
 pub mod keys;

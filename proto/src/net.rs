@@ -3,6 +3,7 @@
 //! Performs no I/O. May depend on the API messages, `units` and `text`.
 
 pub mod dual_stack;
+pub mod encryption;
 pub mod interface;
 pub mod ip_range;
 pub mod lan;
@@ -11,3 +12,12 @@ pub mod mtu;
 pub mod port;
 pub mod resolver;
 pub mod static_ip;
+
+/// UDP port of the WireGuard tunnel between nodes.
+pub const WIREGUARD_PORT: u16 = 2378;
+
+/// Returns the value of a network driver option if it is Swarm's `encrypted` option.
+#[must_use]
+pub fn encrypted_option(name: &str, value: &str) -> Option<bool> {
+    (name == "encrypted").then_some(!matches!(value, "false" | "0"))
+}

@@ -124,6 +124,7 @@ async fn measure() {
     let dir = tempfile::Builder::new().prefix("shoal-bench-attach-").tempdir().unwrap();
     let config = EngineConfig {
         instance: "bench".to_owned(),
+        key_file: dir.path().join("key"),
         state_dir: dir.path().to_owned(),
         resolv_conf: "/etc/resolv.conf".into(),
         program: "/proc/self/exe".into(),

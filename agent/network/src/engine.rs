@@ -5,6 +5,7 @@ mod attach;
 pub(crate) mod conntrack_limit;
 mod dns_clients;
 pub(crate) mod drift_monitor;
+mod encryption;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
@@ -17,12 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
 use rtnetlink::Handle;
+use shoal_proto::v1::NodeEncryption;
 use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -39,8 +41,9 @@ use crate::model::desired::{Desired, Network, Peer, PublishedPort};
 use crate::model::firewall::{Device, Family, FirewallModel, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
-use crate::overlay::{OVERHEAD, Overlay};
+use crate::overlay::{self, Overlay};
 use crate::proxy::{self, Proxy};
+use crate::tunnel::Tunnel;
 
 use address_owners::AddressOwners;
 pub use attach::{AttachRequest, InterfaceSettings};
@@ -61,6 +64,8 @@ pub struct EngineConfig {
     pub instance: String,
     /// Private directory for runtime state. Must not survive a reboot.
     pub state_dir: PathBuf,
+    /// File for the node's WireGuard key, in an existing directory that survives a reboot.
+    pub key_file: PathBuf,
     /// Path to the host's resolv.conf.
     pub resolv_conf: PathBuf,
     /// Executable for the proxy process. It must exist for the engine's lifetime, and its `main`
@@ -111,7 +116,11 @@ struct Shared {
     are_rules_lost: AtomicBool,
     /// IDs of the networks whose firewall rules are applied.
     applied_networks: watch::Sender<BTreeSet<String>>,
-    overlay_mtu: OnceCell<u32>,
+    /// MTU of the host interface that leads to other nodes.
+    host_mtu: OnceCell<u32>,
+    /// Whether the overlay uses the tunnel.
+    is_encrypted: AtomicBool,
+    encryption: watch::Sender<Option<NodeEncryption>>,
     flows: FlowCleaner,
     port_conflicts: watch::Sender<Vec<PortConflict>>,
     /// Overlay peers. Empty while this node has no networks.
@@ -122,11 +131,12 @@ struct Applied {
     firewall: Firewall,
     previous_backend: Option<PreviousBackend>,
     overlay: Overlay,
+    tunnel: Tunnel,
     host: HostState,
     forwarded_ports: ForwardedPorts,
     address_owners: AddressOwners,
     history: Persisted<EndpointHistory>,
-    /// Time of the next attempt to open ports that were in use.
+    /// Time of the next attempt to open ports that were in use, or to set up the tunnel.
     next_retry: Option<Instant>,
     /// The last applied state. `None` until the first apply, although rules from a previous run may
     /// exist.
@@ -173,6 +183,7 @@ impl Engine {
         let proxy = proxy.await?;
         let (peers, known) = watch::channel(BTreeMap::new());
         let coexist = || Mutex::new(Coexist::new(&names));
+        let tunnel = Tunnel::new(netlink.clone(), &config.state_dir, config.key_file.clone());
         let shared = Shared {
             driver: firewall.kind(),
             has_ipv6_firewall: firewall.has_ipv6(),
@@ -188,6 +199,7 @@ impl Engine {
                 firewall,
                 previous_backend,
                 overlay: Overlay::new(&config.state_dir),
+                tunnel,
                 host: HostState::default(),
                 forwarded_ports: ForwardedPorts::open(config.state_dir.join("ports")),
                 address_owners: AddressOwners::open(config.state_dir.join("holders")),
@@ -204,7 +216,9 @@ impl Engine {
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
             applied_networks: watch::Sender::default(),
-            overlay_mtu: OnceCell::new(),
+            host_mtu: OnceCell::new(),
+            is_encrypted: AtomicBool::new(false),
+            encryption: watch::Sender::default(),
             flows: FlowCleaner::default(),
             port_conflicts: watch::Sender::default(),
             peers,
@@ -289,8 +303,8 @@ impl Engine {
             applied.invalid_peers = invalid_peers;
         }
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
-        let reachable =
-            valid.without_endpoints_on(&applied.host.unreachable).with_fallback_endpoints();
+        let unreachable = &applied.host.unreachable | &valid.peers_without_key();
+        let reachable = valid.without_endpoints_on(&unreachable).with_fallback_endpoints();
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
@@ -316,19 +330,23 @@ impl Engine {
         // A node without networks has an overlay too, so that its paths can be checked.
         let others = valid.overlay.as_ref();
         let Shared { netlink, names, .. } = &*self.shared;
+        let tunnel_error = self.apply_encryption(&mut applied, &valid).await?;
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
         let (path_mtus, device) = (applied.host.path_mtus.clone(), names.overlay());
         let overlay =
             applied.overlay.apply(netlink, &device, others, &views, &path_mtus).await.err();
-        if applied.overlay.lacks_device() {
+        if applied.overlay.lacks_device() || valid.is_encrypted() {
             let all = views.iter_mut().filter_map(|view| view.peers.as_mut());
             all.for_each(|others| others.accept_vxlan = false);
+        }
+        if applied.overlay.lacks_device() || tunnel_error.is_some() {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
         self.apply_rules(&mut applied, &views).await?;
         applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
+        self.report_encryption(&applied);
         self.shared.applied_networks.send_replace(networks);
         applied.is_forwarding =
             views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
@@ -446,12 +464,14 @@ impl Engine {
     ///
     /// Returns an error if the host's interfaces cannot be listed.
     pub async fn overlay_mtu(&self, local_addr: Ipv4Addr) -> Result<u32, NetworkError> {
-        let lookup = async {
-            let outer = link::mtu_of(&self.shared.netlink, local_addr).await?;
-            Ok(outer.saturating_sub(OVERHEAD))
-        };
+        let is_encrypted = self.shared.is_encrypted.load(Ordering::Relaxed);
+        Ok(overlay::mtu(self.host_mtu(local_addr).await?, is_encrypted))
+    }
+
+    async fn host_mtu(&self, local_addr: Ipv4Addr) -> Result<u32, NetworkError> {
+        let lookup = || link::mtu_of(&self.shared.netlink, local_addr);
         // Cached, because every container start needs it.
-        self.shared.overlay_mtu.get_or_try_init(|| lookup).await.copied()
+        self.shared.host_mtu.get_or_try_init(lookup).await.copied()
     }
 
     /// Returns the counters of the DNS server, or `None` if it is not running.
@@ -554,6 +574,7 @@ impl Engine {
         applied.is_forwarding = false;
         let Shared { netlink, names, .. } = &*self.shared;
         let overlay = applied.overlay.remove(netlink, &names.overlay()).await;
+        let tunnel = applied.tunnel.remove().await;
         let table = self.clear_rules(&mut applied).await;
         let mut devices = Ok(());
         for (_, device) in link::devices(&self.shared.netlink).await? {
@@ -562,6 +583,6 @@ impl Engine {
             }
         }
         let forwarding = sysctl::restore_forwarding(&self.shared.config.state_dir);
-        table.and(overlay).and(devices).and(forwarding)
+        table.and(overlay).and(tunnel).and(devices).and(forwarding)
     }
 }

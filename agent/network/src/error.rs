@@ -113,6 +113,15 @@ pub enum NetworkError {
     /// No firewall backend is available. Holds the nftables error and the iptables error.
     #[error("{0}; cannot fall back to iptables: {1}")]
     NoFirewall(String, String),
+    /// The host has no WireGuard implementation.
+    #[error("WireGuard is not available; install the kernel module or the package wireguard-go")]
+    NoWireguard,
+    /// The WireGuard interface cannot be started or configured.
+    #[error("cannot configure WireGuard: {0}")]
+    Wireguard(#[source] io::Error),
+    /// The overlay must be encrypted, but the tunnel could not be created.
+    #[error("network encryption is on, but this node has no WireGuard tunnel")]
+    NoTunnel,
     /// nftables rejected the ruleset.
     #[error("nftables refused the rules: {0}")]
     Nft(String),

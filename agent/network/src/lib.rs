@@ -14,6 +14,7 @@ mod kernel;
 mod model;
 mod overlay;
 mod proxy;
+mod tunnel;
 
 pub use endpoint::antispoof::LoadClassifier;
 pub use engine::reachability::check::{PathReport, PathReports, PathState};
@@ -27,7 +28,9 @@ pub use model::desired::{
     Attachment, Container, Desired, Endpoint, Exposure, Network, NetworkId, Overlay, Peer,
     PortMode, Protocol, PublishedPort, Service,
 };
+pub use model::encryption::{Encryption, PeerKey, PublicKey};
 pub use model::name::hardware_address;
 pub use model::port_range::PortSpan;
 pub use proxy::dns::DnsCounters;
 pub use proxy::run_if_proxy;
+pub use tunnel::wireguard_kind;

@@ -4,6 +4,7 @@
 
 pub(crate) mod conntrack_marks;
 pub(crate) mod desired;
+pub(crate) mod encryption;
 pub(crate) mod firewall;
 pub(crate) mod lan;
 pub(crate) mod masquerade;

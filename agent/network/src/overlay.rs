@@ -23,7 +23,7 @@ use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo
 use rtnetlink::{Handle, IpVersion, LinkVxlan};
 
 use crate::error::NetworkError;
-use crate::kernel::{link, sysctl};
+use crate::kernel::{link, namespace, sysctl};
 use crate::model::desired::Overlay as Desired;
 use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name;
@@ -47,8 +47,31 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 90, 16, 1);
 /// Encapsulation overhead in bytes: Ethernet, IPv4, UDP and VXLAN headers.
 pub(crate) const OVERHEAD: u32 = 50;
 
+/// WireGuard's overhead in bytes: 60 for the IPv4, UDP and WireGuard headers, and space for padding.
+const TUNNEL_OVERHEAD: u32 = 80;
+/// Minimum IPv6 MTU (RFC 8200, section 5).
+const MIN_IPV6_MTU: u32 = 1280;
+
+/// Returns the overlay's MTU on a host interface with the MTU `host`. On a narrow interface,
+/// encrypted packets are fragmented so that IPv6 keeps working.
+pub(crate) fn mtu(host: u32, is_encrypted: bool) -> u32 {
+    let plain = host.saturating_sub(OVERHEAD);
+    match is_encrypted {
+        true => plain.saturating_sub(TUNNEL_OVERHEAD).max(plain.min(MIN_IPV6_MTU)),
+        false => plain,
+    }
+}
+
+/// The network namespace in which VXLAN packets are sent and received.
+pub(crate) enum Underlay {
+    Host,
+    /// The namespace of the WireGuard tunnel, or `None` if it could not be created.
+    Tunnel(Option<Handle>),
+}
+
 /// The applied overlay state.
 pub(crate) struct Overlay {
+    underlay: Underlay,
     file: PathBuf,
     marks: Marks,
     /// This node's address. `None` until the interface has been created or adopted.
@@ -96,6 +119,7 @@ impl Overlay {
         let file = state_dir.join("peers");
         let marks = Marks::parse(&fs::read_to_string(&file).unwrap_or_default());
         Self {
+            underlay: Underlay::Host,
             file,
             marks,
             local_addr: None,
@@ -125,6 +149,30 @@ impl Overlay {
             fs::write(&self.file, self.marks.serialize()).map_err(NetworkError::io(&self.file))?;
         }
         Ok(&self.marks)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        matches!(self.underlay, Underlay::Tunnel(_))
+    }
+
+    /// Selects the underlay. An interface cannot change its underlay, so it may be deleted here and
+    /// recreated by [`Self::apply`].
+    pub(crate) async fn set_underlay(
+        &mut self,
+        netlink: &Handle,
+        device: &str,
+        underlay: Underlay,
+    ) -> Result<(), NetworkError> {
+        let is_encrypted = matches!(underlay, Underlay::Tunnel(_));
+        let is_current = self.local_addr.is_some() && self.is_encrypted() == is_encrypted;
+        if !is_current
+            && link::index(device).is_ok()
+            && namespace::id(netlink, device).await.is_some() != is_encrypted
+        {
+            link::delete(netlink, device).await?;
+        }
+        self.underlay = underlay;
+        Ok(())
     }
 
     /// Applies the desired overlay state, adopting any state from a previous run.
@@ -306,6 +354,8 @@ impl Overlay {
         local_addr: Ipv4Addr,
         source: Option<Ipv4Addr>,
     ) -> Result<u32, NetworkError> {
+        // In the tunnel's namespace, the advertised address is local even behind NAT.
+        let source = if self.is_encrypted() { Some(local_addr) } else { source };
         let existing = link::index(device).ok();
         if let Some(index) = existing {
             if self.local_addr == Some(local_addr) {
@@ -327,7 +377,7 @@ impl Overlay {
         self.local_addr = None;
         self.clear_cached();
         let what = format!("create the VXLAN device {device} (requires kernel VXLAN support)");
-        let mtu = link::mtu_of(netlink, local_addr).await?.saturating_sub(OVERHEAD);
+        let mtu = mtu(link::mtu_of(netlink, local_addr).await?, self.is_encrypted());
         let mut message = LinkVxlan::new(device, VNI)
             .port(PORT)
             .learning(false)
@@ -336,7 +386,15 @@ impl Overlay {
         if let Some(source) = source {
             message = message.local(source);
         }
-        netlink.link().add(message.build()).execute().await.map_err(NetworkError::netlink(what))?;
+        // The socket stays in the namespace from which the interface is created.
+        let creator = match &self.underlay {
+            Underlay::Host => netlink,
+            Underlay::Tunnel(tunnel) => {
+                message = message.setns_by_pid(std::process::id());
+                tunnel.as_ref().ok_or(NetworkError::NoTunnel)?
+            }
+        };
+        creator.link().add(message.build()).execute().await.map_err(NetworkError::netlink(what))?;
         let index = link::index(device)?;
         bring_up(netlink, index, device).await?;
         self.local_addr = Some(local_addr);

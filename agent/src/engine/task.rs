@@ -124,10 +124,14 @@ impl Tasks {
     /// Applies assignments from a manager. The network is updated first, so that no task starts
     /// without its rules and no endpoint stops while it still gets traffic.
     pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
-        let epoch = self.assigned.epoch();
+        let (epoch, was_encrypted) = (self.assigned.epoch(), self.assigned.is_encrypted());
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
+        // Once the node has reported that it encrypts, a restart must not resume in plaintext.
+        if self.assigned.is_encrypted() && !was_encrypted && self.assigned.epoch() == epoch {
+            self.save();
+        }
 
         let allocated = |task: &str| self.node.ports.get(task);
         let own = self.node.id.to_string();
@@ -178,9 +182,7 @@ impl Tasks {
         }
         // Save before starting workers, so that they do not allocate a port that a service has just
         // published.
-        if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
-            tracing::warn!(%error, "cannot save the task assignments");
-        }
+        self.save();
         volume_claims::apply_records(&self.node, self.assigned.volumes().clone()).await;
         // Steps rely on the records to keep containers off their volumes, so they come second.
         let steps = self.assigned.volume_steps();
@@ -204,6 +206,12 @@ impl Tasks {
             }
         }
         self.release_layers().await;
+    }
+
+    fn save(&self) {
+        if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
+            tracing::warn!(%error, "cannot save the task assignments");
+        }
     }
 
     /// Moves received secrets and configs to the tmpfs. They are never written to disk.

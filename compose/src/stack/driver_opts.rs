@@ -1,24 +1,29 @@
 //! Converts a network's `driver_opts:`.
 
+use shoal_proto::net::encrypted_option;
 use shoal_proto::net::mtu::{self, MtuError};
-use shoal_proto::v1::LanSpec;
+use shoal_proto::v1::{LanSpec, NetworkSpec};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
 
-/// Validates the driver options and returns the requested MTU, or 0 if none is set. Records the
-/// options of a macvlan or ipvlan network in `lan`.
-pub(super) fn mtu(
+/// Validates the driver options and records them in `spec`, or in `lan` for the options of a
+/// macvlan or ipvlan network.
+pub(super) fn read(
     network: &mut Section<'_>,
     lan: &mut Option<LanSpec>,
-    has_ipv6: bool,
+    spec: &mut NetworkSpec,
     log: &mut Log,
-) -> u32 {
+) {
     let at = network.key_path("driver_opts");
     let mut requested = 0;
     for (key, value) in network.pairs("driver_opts") {
         let (path, value) = (format!("{at}.{}", key.name), value.unwrap_or_default());
         if lan.as_mut().is_some_and(|lan| lan.set_option(&key.name, value)) {
+            continue;
+        }
+        if let Some(encrypted) = encrypted_option(&key.name, value) {
+            spec.encrypted = encrypted;
             continue;
         }
         if let Some(option) = key.name.strip_prefix(BRIDGE_OPTION_PREFIX) {
@@ -35,7 +40,7 @@ pub(super) fn mtu(
                 OptionSupport::Unknown => {}
             }
         }
-        match mtu::from_option(&key.name, value, has_ipv6) {
+        match mtu::from_option(&key.name, value, spec.enable_ipv6) {
             Ok(mtu) if requested != 0 && requested != mtu => {
                 log.error(
                     key.location,
@@ -50,7 +55,7 @@ pub(super) fn mtu(
             Err(error) => log.error(key.location, format!("{path}: {error}")),
         }
     }
-    requested
+    spec.mtu = requested;
 }
 
 /// Prefix of Docker's bridge options (Docker docs, "Bridge network driver").

@@ -114,9 +114,9 @@ pub(super) fn read<'a>(
             attachable: section.flag("attachable").unwrap_or(false),
             labels: section.labels("labels"),
             enable_ipv6,
-            mtu: driver_opts::mtu(&mut section, &mut lan, enable_ipv6, log),
             ..NetworkSpec::default()
         };
+        driver_opts::read(&mut section, &mut lan, &mut spec, log);
         ipam(&mut section, &mut spec, log);
         let external = section.flag("external").unwrap_or(false);
         if let Some(lan) = lan.filter(|_| !external) {

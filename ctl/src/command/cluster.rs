@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+mod encryption;
 
 use std::process::ExitCode;
 
@@ -28,6 +29,8 @@ pub(crate) enum Command {
     Update(Update),
     /// Display or rotate the root CA
     Ca(ca::Ca),
+    /// Replace the WireGuard keys of all nodes without breaking TCP connections
+    RotateNetworkKeys,
     /// Unlock a locked manager
     Unlock(Unlock),
     /// Show or rotate the unlock key
@@ -61,6 +64,9 @@ pub(crate) struct Update {
     /// Require the unlock key to start a stopped manager
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
+    /// Encrypt container traffic between nodes with WireGuard, which needs UDP port 2378
+    #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new())]
+    encryption: Option<bool>,
     /// Time without heartbeats before a node is marked down and its tasks are rescheduled
     #[arg(long, value_name = "TIME", value_parser = time)]
     node_down_after: Option<ProtoDuration>,
@@ -108,6 +114,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::Update(command) => update(client, command).await?,
         Command::Ca(command) => ca::run(client, command).await?,
+        Command::RotateNetworkKeys => encryption::rotate(client).await?,
         Command::Unlock(Unlock { key }) => {
             let key = match key {
                 Some(key) => key,
@@ -146,7 +153,13 @@ async fn join_token(client: &mut Client, command: JoinToken) -> anyhow::Result<(
 }
 
 async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
+    // Encryption comes first, so that no other setting changes if it fails.
+    if let Some(on) = command.encryption {
+        encryption::switch(client, on).await?;
+    }
+    let encryption = encryption::mode(client).await?;
     let request = UpdateClusterRequest {
+        encryption: None,
         autolock: command.autolock,
         node_down_after: command.node_down_after,
         certificate_validity: command.cert_expiry,
@@ -156,6 +169,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     };
     let response = client.control.update_cluster(request).await?.into_inner();
     show(&response.spec.unwrap_or_default())?;
+    output::line(format!("encryption: {encryption}"))?;
     match response.unlock_key.as_str() {
         "" => Ok(()),
         key => print_unlock_key(key),

@@ -143,8 +143,8 @@ pub(crate) struct Create {
     /// Reserve an address so that it is never allocated
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = reserved)]
     aux_address: Vec<(String, String)>,
-    /// Set a driver option: mtu=BYTES (or com.docker.network.driver.mtu), and for macvlan and ipvlan
-    /// parent=INTERFACE, macvlan_mode, ipvlan_mode and ipvlan_flag
+    /// Set a driver option: encrypted, mtu=BYTES (or com.docker.network.driver.mtu), and for macvlan
+    /// and ipvlan parent=INTERFACE, macvlan_mode, ipvlan_mode and ipvlan_flag
     #[arg(short = 'o', long = "opt", value_name = "NAME=VALUE")]
     options: Vec<String>,
     /// Block external connectivity
@@ -210,6 +210,10 @@ fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyho
     for text in options {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         if lan.as_mut().is_some_and(|lan| lan.set_option(name, value)) {
+            continue;
+        }
+        if let Some(encrypted) = shoal_proto::net::encrypted_option(name, value) {
+            spec.encrypted = encrypted;
             continue;
         }
         spec.mtu = match mtu::from_option(name, value, spec.enable_ipv6) {
@@ -375,7 +379,6 @@ mod tests {
         assert_eq!(created.aux_addresses.get("b").map(String::as_str), Some("10.9.0.6"));
         assert_eq!(created.aux_addresses.len(), 2);
         for (words, fragment) in [
-            ("--opt encrypted", "cannot be encrypted yet"),
             ("--opt mtu=100", "100 must be between 576 and 65535"),
             ("--opt mtu", "\"\" is not a number of bytes"),
             ("--opt mtu=1000 --ipv6", "--opt: 1000 is too small for IPv6, which needs 1280"),

@@ -333,7 +333,10 @@ fn row(node: &Node, current_id: &str) -> Row {
     };
     let state = output::capitalized(&status.state().to_string());
     let condition = match &status.unschedulable_reason {
-        None => state.clone(),
+        None => match status.encryption_error() {
+            Some(error) => format!("{state} (cannot encrypt: {error})"),
+            None => state.clone(),
+        },
         Some(reason) => format!("{state} ({})", reason.condition()),
     };
     let fields = object! {

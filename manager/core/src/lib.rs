@@ -13,6 +13,7 @@ pub mod control_loops;
 pub mod cron_schedule;
 pub mod deploy;
 pub mod dispatch;
+pub mod encryption;
 pub mod image;
 pub mod ingress;
 pub mod lookup;

@@ -14,6 +14,7 @@ use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
 
 use crate::allocator;
 use crate::clock_random::Context;
+use crate::encryption::{self, EncryptionError};
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;
 use crate::secrets_configs::is_implicit;
@@ -28,6 +29,12 @@ pub enum FieldError {
     /// The MTU is invalid.
     #[error("mtu: {0}")]
     Mtu(#[source] mtu::MtuError),
+    /// The network requires encryption, which is off.
+    #[error("encrypted: {0}")]
+    Encryption(#[source] EncryptionError),
+    /// A network on a LAN requires encryption.
+    #[error("encrypted: macvlan and ipvlan networks cannot be encrypted; remove the option")]
+    EncryptedLan,
     /// The macvlan or ipvlan settings are invalid.
     #[error(transparent)]
     Lan(lan::LanError),
@@ -118,9 +125,30 @@ pub fn create(
     if store.network_by_name(&spec.name).is_some() {
         return Err(NetworkError::AlreadyExists { name: spec.name });
     }
+    require_encryption(store, &spec, changes)?;
     let id = NetworkId::from_random(context.bits());
     create_all(store, vec![Network::new(id, spec, None)], context, changes)?;
     Ok(id)
+}
+
+/// Fails if the network requires encryption and would not be encrypted.
+pub(crate) fn require_encryption(
+    store: &Store,
+    spec: &NetworkSpec,
+    changes: &mut Changes,
+) -> Result<(), NetworkError> {
+    let rule = match store.cluster() {
+        _ if !spec.encrypted => return Ok(()),
+        _ if spec.lan.is_some() => FieldError::EncryptedLan,
+        Some(cluster) if encryption::is_on(store) => {
+            if store.network_by_name(&spec.name).is_none_or(|old| !old.spec.encrypted) {
+                changes.expect(&Object::Cluster(Arc::clone(cluster)));
+            }
+            return Ok(());
+        }
+        _ => FieldError::Encryption(EncryptionError::Off),
+    };
+    Err(NetworkError::Field { name: spec.name.clone(), rule })
 }
 
 /// Records the creation of `networks` with their subnets allocated, so that the commit claims the

@@ -3,13 +3,14 @@
 use std::pin::Pin;
 use std::time::SystemTime;
 
+use shoal_core::encryption::{self, EncryptionError};
 use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Cluster, Store};
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     BackupPart, ClusterState, GetClusterResponse, GetUnlockKeyResponse, RootCa, RotateCaRequest,
-    RotateCaResponse, UpdateClusterRequest, UpdateClusterResponse,
+    RotateCaResponse, RotateNetworkKeysResponse, UpdateClusterRequest, UpdateClusterResponse,
 };
 use tokio_stream::Stream;
 use tonic::Status;
@@ -27,6 +28,10 @@ fn cluster(store: &Store) -> Result<&Cluster, Status> {
     cluster.ok_or_else(|| Status::unavailable("the cluster is being set up; try again"))
 }
 
+fn refused(error: EncryptionError) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
 pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     let Cluster { meta, state } = cluster(store)?;
     let cert = |root: &Option<RootCa>| root.clone().unwrap_or_default().cert_pem;
@@ -37,6 +42,8 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
         root_pem: cert(&state.root),
         next_root_pem: cert(&state.next_root),
         waiting_for: ca_rotation::pending_nodes(store),
+        encryption: Some(encryption::setting(store)),
+        encryption_blockers: encryption::blockers(store),
     })
 }
 
@@ -94,6 +101,9 @@ impl Api {
                 settings.rebalance = request.rebalance.unwrap_or(settings.rebalance);
                 settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;
                 state.spec = Some(settings.spec());
+                if let Some(on) = request.encryption {
+                    state.encryption = Some(encryption::switch(store, on).map_err(refused)?);
+                }
                 match (settings.autolock, state.unlock_key.is_empty()) {
                     (true, true) => {
                         state.unlock_key = new_key.bytes().to_vec();
@@ -108,6 +118,16 @@ impl Api {
             })
             .await?;
         Ok(UpdateClusterResponse { spec: Some(Settings::from_store(&store).spec()), unlock_key })
+    }
+
+    pub(super) async fn begin_key_rotation(&self) -> Result<RotateNetworkKeysResponse, Status> {
+        let (key_generation, _) = self
+            .change_cluster(|store, state| {
+                let setting = encryption::rotate(store).map_err(refused)?;
+                Ok(state.encryption.insert(setting).key_generation)
+            })
+            .await?;
+        Ok(RotateNetworkKeysResponse { key_generation })
     }
 
     pub(super) async fn unlock_key(&self, rotate: bool) -> Result<GetUnlockKeyResponse, Status> {

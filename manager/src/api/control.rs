@@ -26,11 +26,11 @@ use shoal_proto::v1::{
     RemoveNodeRequest, RemoveNodeResponse, RemovePayloadRequest, RemovePayloadResponse,
     RemoveServiceRequest, RemoveServiceResponse, RemoveStackRequest, RemoveStackResponse,
     RestoreVolumeRequest, RollbackServiceRequest, RollbackServiceResponse, RolloutStatus,
-    RotateCaRequest, RotateCaResponse, ScaleServiceRequest, ScaleServiceResponse,
-    StartVolumeImportRequest, UpdateClusterRequest, UpdateClusterResponse, UpdateNodeRequest,
-    UpdateNodeResponse, UpdatePayloadRequest, UpdatePayloadResponse, UpdateServiceRequest,
-    UpdateServiceResponse, VolumeOperationRequest, VolumeOperationStatus, VolumeSnapshots,
-    WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
+    RotateCaRequest, RotateCaResponse, RotateNetworkKeysRequest, RotateNetworkKeysResponse,
+    ScaleServiceRequest, ScaleServiceResponse, StartVolumeImportRequest, UpdateClusterRequest,
+    UpdateClusterResponse, UpdateNodeRequest, UpdateNodeResponse, UpdatePayloadRequest,
+    UpdatePayloadResponse, UpdateServiceRequest, UpdateServiceResponse, VolumeOperationRequest,
+    VolumeOperationStatus, VolumeSnapshots, WatchHistoryRequest, WatchRequest, WatchRolloutRequest,
 };
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
@@ -425,6 +425,13 @@ impl Control for Api {
         request: Request<RotateCaRequest>,
     ) -> Result<Response<RotateCaResponse>, Status> {
         self.begin_rotation(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rotate_network_keys(
+        &self,
+        _request: Request<RotateNetworkKeysRequest>,
+    ) -> Result<Response<RotateNetworkKeysResponse>, Status> {
+        self.begin_key_rotation().await.map(Response::new)
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Status>> + Send>>;

@@ -94,6 +94,7 @@ impl Cluster {
             name: "m1".to_owned(),
             address: address.to_string(),
             raft_id: NonZeroU64::MIN,
+            has_kernel_wireguard: false,
         };
         let bootstrap = ca.map(|ca| Bootstrap { node, ca: Some(ca), force_new_cluster: false });
         let manager = Manager::start(ManagerConfig {

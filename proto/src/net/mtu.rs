@@ -20,12 +20,6 @@ pub enum MtuError {
         /// The option name.
         name: String,
     },
-    /// Docker's `encrypted` overlay option is not supported.
-    #[error(
-        "traffic between nodes cannot be encrypted yet; remove the option and connect the nodes \
-         through a VPN such as WireGuard"
-    )]
-    Encrypted,
     /// The MTU is not a number.
     #[error("{text:?} is not a number of bytes")]
     Number {
@@ -52,9 +46,6 @@ pub enum MtuError {
 ///
 /// Returns an error if `name` is not an MTU option or `value` is not a valid MTU.
 pub fn from_option(name: &str, value: &str, has_ipv6: bool) -> Result<u32, MtuError> {
-    if name == "encrypted" {
-        return Err(MtuError::Encrypted);
-    }
     if !OPTIONS.contains(&name) {
         return Err(MtuError::Unknown { name: name.to_owned() });
     }
@@ -104,12 +95,6 @@ mod tests {
                 "",
                 "the option \"vxlanid\" is unknown; valid options: com.docker.network.driver.mtu \
                  and mtu",
-            ),
-            (
-                "encrypted",
-                "true",
-                "traffic between nodes cannot be encrypted yet; remove the option and connect \
-                 the nodes through a VPN such as WireGuard",
             ),
         ] {
             assert_eq!(outcome(name, value), Err(expected.to_owned()));

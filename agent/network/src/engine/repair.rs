@@ -23,8 +23,9 @@ const PAUSE_FACTOR: u32 = 100;
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Engine {
-    /// Runs one repair pass over ports, routes and firewall rules.
+    /// Runs one repair pass over the tunnel, ports, routes and firewall rules.
     pub(crate) async fn repair(&self) {
+        self.check_tunnel().await;
         self.retry_ports(|next| next <= Instant::now()).await;
         let mut applied = self.shared.applied.lock().await;
         let begin = Instant::now();

@@ -17,7 +17,7 @@ use crate::error::NetworkError;
 use crate::kernel::{link, netlink};
 
 /// Returns the ID of the namespace at the other end of `veth`, unless it has been destroyed.
-async fn id(handle: &Handle, veth: &str) -> Option<i32> {
+pub(crate) async fn id(handle: &Handle, veth: &str) -> Option<i32> {
     link::attributes(handle, veth).await.ok()?.into_iter().find_map(|attribute| match attribute {
         LinkAttribute::LinkNetNsId(id) if id >= 0 => Some(id),
         _ => None,

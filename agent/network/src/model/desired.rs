@@ -29,6 +29,8 @@ pub struct Desired {
     pub allocated: BTreeSet<Ipv4Addr>,
     /// Overlay configuration, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
+    /// Encryption of the overlay, or `None` if the node has no assignments.
+    pub encryption: Option<super::encryption::Encryption>,
     /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
     pub http_backends: Option<BTreeSet<SocketAddrV4>>,
 }

@@ -144,8 +144,8 @@ pub(crate) struct OverlayPeers {
     /// Pairs of an unresponsive peer and a local address to which it may still forward another
     /// service's clients.
     pub(crate) stale_endpoints: BTreeSet<(Ipv4Addr, IpAddr)>,
-    /// Whether overlay packets are accepted. False while the VXLAN interface is down, because any
-    /// local user could then bind its port.
+    /// Whether overlay packets are accepted. False while the VXLAN interface is down or encrypted,
+    /// because any local user could then bind its port on the host.
     pub(crate) accept_vxlan: bool,
 }
 

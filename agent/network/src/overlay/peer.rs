@@ -11,8 +11,8 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags};
 use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
-use super::NextHop;
 use super::route_check::RoutingEntry;
+use super::{MIN_IPV6_MTU, NextHop};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
@@ -112,8 +112,6 @@ pub(super) async fn add_return_route(
 fn with_mtu(mut route: RouteMessage, mtu: Option<u32>) -> RouteMessage {
     /// `1 << RTAX_MTU` of linux/rtnetlink.h.
     const LOCK_MTU: u32 = 1 << 2;
-    /// Minimum IPv6 MTU (RFC 8200, section 5).
-    const MIN_IPV6_MTU: u32 = 1280;
     let is_ipv6 = route.header.address_family == AddressFamily::Inet6;
     if let Some(mtu) = mtu.map(|mtu| if is_ipv6 { mtu.max(MIN_IPV6_MTU) } else { mtu }) {
         let metrics = vec![RouteMetric::Lock(LOCK_MTU), RouteMetric::Mtu(mtu)];

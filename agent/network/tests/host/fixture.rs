@@ -38,6 +38,7 @@ pub(crate) async fn engine(kind: FirewallKind, state: &Path) -> Engine {
 pub(crate) fn config(kind: FirewallKind, state: &Path) -> EngineConfig {
     EngineConfig {
         instance: format!("test_{kind}"),
+        key_file: state.join("key"),
         state_dir: state.to_owned(),
         resolv_conf: state.join("resolv.conf"),
         program: "/proc/self/exe".into(),

@@ -151,6 +151,8 @@ fn founder(
         name: config.name.clone().unwrap_or_else(host::name),
         address: address.to_owned(),
         raft_id,
+        has_kernel_wireguard: shoal_network::wireguard_kind()
+            == shoal_proto::v1::WireguardKind::Kernel,
     }
 }
 

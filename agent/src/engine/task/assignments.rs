@@ -1,6 +1,7 @@
 //! The node's assignments; [`desired_network`] derives their network state.
 
 mod desired_network;
+mod encryption;
 mod http_ingress;
 mod stable_address;
 

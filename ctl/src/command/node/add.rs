@@ -91,7 +91,7 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
     let reached =
         client.for_node(&id).builds.list_build_cache(ListBuildCacheRequest::default()).await;
     reached.with_context(|| {
-        format!("{name} has joined, but the manager cannot connect to {address}; open that TCP port and UDP port 2377 between all nodes")
+        format!("{name} has joined, but the manager cannot connect to {address}; open that TCP port and UDP ports 2377 and 2378 between all nodes")
     })?;
     ensure!(
         args.role.is_none() || spec.role() == role,

@@ -143,6 +143,7 @@ impl StackPass<'_, '_, '_> {
                 let keys = [first, declared.key.as_str()].map(str::to_owned);
                 return Err(DeployError::SameName { kind: "network", name: spec.name, keys });
             }
+            network::require_encryption(self.store, &spec, self.changes)?;
             let existing = self.store.network_by_name(&spec.name);
             let id = match existing {
                 Some(network) if declared.external => network.id,

@@ -147,6 +147,12 @@ impl Catalog {
                 {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
+                // Every peer carries the encryption setting.
+                Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
+                    if old.state.encryption != new.state.encryption =>
+                {
+                    touched.extend(store.nodes().map(|node| Key::Node(node.id)));
+                }
                 _ => {}
             }
             update.observe_local(event);
@@ -253,7 +259,7 @@ impl<'a> Update<'a> {
 
     fn node(&mut self, id: NodeId) {
         let node = self.store.node(id).filter(|node| !node.status.address.is_empty());
-        let change = node.map(|node| Change::Peer(peer(node)));
+        let change = node.map(|node| Change::Peer(peer(self.store, node)));
         self.publish(Key::Node(id), change, BTreeSet::from([Topic::Peers]).into());
     }
 
@@ -474,9 +480,10 @@ fn is_down(node: &Node) -> bool {
     node.status.state() == NodeState::Down
 }
 
-fn peer(node: &Node) -> Peer {
+fn peer(store: &Store, node: &Node) -> Peer {
+    let encryption = crate::encryption::peer(store, node);
     let address = node.status.address.clone();
-    Peer { node_id: node.id.to_string(), address, heartbeat_expired: is_down(node) }
+    Peer { node_id: node.id.to_string(), address, heartbeat_expired: is_down(node), encryption }
 }
 
 /// Returns whether the task is assigned to a node and still holds its addresses.

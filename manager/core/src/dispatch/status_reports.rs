@@ -173,7 +173,7 @@ impl Reports {
     ) {
         let Some(old) = store.node(id) else { return };
         let mut write = |seen| batch.changes.push(Change::Observe { node: id, seen });
-        match node::with_inventory(old, inventory) {
+        match node::with_inventory(store, old, inventory) {
             // Nothing changed.
             Ok(None) => return,
             Ok(Some(new)) => {

@@ -79,6 +79,9 @@ pub fn registered(
     node.description.clone_from(&registration.description);
     // Only a restore sets this. A node could otherwise block the creation of all volumes.
     node.description.volumes_outdated = false;
+    if node.status.address != registration.address {
+        node.status.address_changed_at = Some(timestamp(now));
+    }
     node.status.address.clone_from(&registration.address);
     node.status.message.clear();
     node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
@@ -94,7 +97,11 @@ pub fn registered(
 /// # Errors
 ///
 /// Returns an error if the report exceeds the limits for a node description.
-pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>, ObservedError> {
+pub fn with_inventory(
+    store: &Store,
+    node: &Node,
+    inventory: &Inventory,
+) -> Result<Option<Node>, ObservedError> {
     let mut new = node.clone();
     new.description.volumes.clone_from(&inventory.volumes);
     new.status.unschedulable_reason = inventory.unschedulable_reason.as_ref().map(sanitize);
@@ -116,6 +123,9 @@ pub fn with_inventory(node: &Node, inventory: &Inventory) -> Result<Option<Node>
             .collect(),
         overlay_port: warnings.overlay_port,
     });
+    if let Some(report) = &inventory.encryption {
+        new.status.encryption = crate::encryption::sanitize(store, node, report);
+    }
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
 }
@@ -244,9 +254,9 @@ mod tests {
             volumes: [("data".to_owned(), Default::default())].into(),
             unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
             port_conflicts: vec![taken; 1000],
-            warnings: None,
+            ..Inventory::default()
         };
-        let new = with_inventory(&node(1), &inventory).unwrap().unwrap();
+        let new = with_inventory(&Store::default(), &node(1), &inventory).unwrap().unwrap();
         assert_eq!(
             (&new.description.volumes, &new.status.unschedulable_reason),
             (&inventory.volumes, &inventory.unschedulable_reason)
@@ -257,12 +267,12 @@ mod tests {
             marked_down(&new, at(0)).status.port_conflicts.is_empty(),
             "port conflicts are cleared when a node goes down"
         );
-        assert_eq!(with_inventory(&new, &inventory), Ok(None));
+        assert_eq!(with_inventory(&Store::default(), &new, &inventory), Ok(None));
         let all = Inventory {
             volumes: [("x".repeat(2 << 20), Default::default())].into(),
             ..Inventory::default()
         };
-        assert!(with_inventory(&new, &all).is_err());
+        assert!(with_inventory(&Store::default(), &new, &all).is_err());
     }
 
     #[test]

@@ -96,11 +96,13 @@ struct Distribution<'a> {
 impl<'a> Distribution<'a> {
     fn for_service(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
         let rules = PlacementRules::from_spec(&service.task_spec());
+        let needs_encryption = crate::encryption::is_needed_by(store, &service.task_spec());
         let fits = |node: &&Arc<Node>| {
             node.status.state() == NodeState::Ready
                 && node.spec.availability() == NodeAvailability::Active
                 && flapping_until(node, now).is_none()
                 && node.condition().is_none()
+                && (!needs_encryption || crate::encryption::is_available_on(node))
                 && rules.violation(node).is_none()
         };
         let nodes = store.nodes().filter(fits);

@@ -16,6 +16,7 @@ pub(super) enum Rejection {
     Down,
     NotActive(&'static str),
     Unschedulable(NodeCondition),
+    Encryption,
     Platform,
     Cpu,
     Memory,
@@ -60,6 +61,7 @@ impl Rejection {
                 format!("{} unschedulable ({what})", verb("is", "are"))
             }
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
+            Self::Encryption => "cannot encrypt network traffic".to_owned(),
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
             Self::Pids => format!("{} pids", verb("lacks", "lack")),
@@ -142,6 +144,7 @@ fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
         .or_else(|| available(load))
         .or_else(|| load.node.condition().map(Rejection::Unschedulable))
         .or_else(|| rules(kind, load))
+        .or_else(|| encryption(kind, load))
 }
 
 /// Applies the filters that depend on the node's other tasks.
@@ -171,6 +174,11 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
         NodeAvailability::Pause => Some(Rejection::NotActive("paused")),
         NodeAvailability::Drain => Some(Rejection::NotActive("drained")),
     }
+}
+
+fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let is_missing = kind.needs_encryption && !crate::encryption::is_available_on(&load.node);
+    is_missing.then_some(Rejection::Encryption)
 }
 
 fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

@@ -378,6 +378,7 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     };
     let parts = [
         ("settings", old.spec != new.spec),
+        ("encryption", old.encryption != new.encryption),
         ("ingress", ingress(old) != ingress(new)),
         ("worker token", old.worker_secret != new.worker_secret),
         ("manager token", old.manager_secret != new.manager_secret),

@@ -115,6 +115,7 @@ impl Agent {
                     node_id: node.id.to_string(),
                     address: node.status.address.clone(),
                     heartbeat_expired: node.status.state() == NodeState::Down,
+                    encryption: crate::encryption::peer(store, node),
                 })
                 .map(|peer| (peer.node_id.clone(), peer))
                 .collect(),

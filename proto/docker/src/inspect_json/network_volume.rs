@@ -62,6 +62,9 @@ fn network_resource(found: &GetNetworkResponse, driver: &str, scope: &str) -> Va
         (held.id.clone(), entry)
     });
     let mut options = spec.lan.clone().unwrap_or_default().options;
+    if spec.encrypted {
+        options.insert("encrypted".to_owned(), String::new());
+    }
     if spec.mtu > 0 {
         options.insert("com.docker.network.driver.mtu".to_owned(), spec.mtu.to_string());
     }

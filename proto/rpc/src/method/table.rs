@@ -151,6 +151,7 @@ const CONTROL: &[Method] = &[
     // Writes to the store when it rotates the key.
     rpc("GetUnlockKey", Operator, Leader).audit(Audit::Always),
     rpc("RotateCa", Operator, Leader),
+    rpc("RotateNetworkKeys", Operator, Leader),
     rpc("Backup", Operator, Manager).audit(Audit::Always),
     rpc("MoveVolume", Operator, Leader),
     rpc("StartVolumeImport", Operator, Leader).deployer(),

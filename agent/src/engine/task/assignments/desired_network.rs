@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 use shoal_network as net;
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::{
-    Container, Endpoint, EndpointState, Network, NetworkAttachment, NetworkAttachmentSpec, Peer,
+    Container, Endpoint, EndpointState, Network, NetworkAttachment, NetworkAttachmentSpec,
     PortSpec, PublishMode, ServiceFrontend, Task,
 };
 
@@ -43,6 +43,9 @@ impl Assigned {
         let per_task = services.clone().flat_map(|(service, endpoints)| {
             self.task_port_services(service, endpoints, own, &node_ports)
         });
+        let mut nodes = self.node_addresses(find);
+        // Containers of another agent on this host are reached through local routes.
+        nodes.retain(|_, outer| Some(*outer) != address);
         net::Desired {
             networks: self.networks.values().filter_map(network).collect(),
             // Put the real services last, because the last entry for an address determines its
@@ -57,7 +60,8 @@ impl Assigned {
                 .filter_map(|allocated| self::address(&allocated.address))
                 .collect(),
             http_backends: self.http_backends(),
-            overlay: address.map(|address| self.overlay(&placed, own, address, find)),
+            overlay: address.map(|address| self.overlay(&placed, own, address, &nodes)),
+            encryption: self.encryption(own, &nodes),
         }
     }
 
@@ -92,13 +96,8 @@ impl Assigned {
         endpoints: &[&Endpoint],
         own: &str,
         address: Ipv4Addr,
-        find: impl Fn(&str) -> Option<Ipv4Addr>,
+        nodes: &BTreeMap<String, Ipv4Addr>,
     ) -> net::Overlay {
-        let location = |peer: &Peer| Some((peer.node_id.clone(), find(&peer.address)?));
-        // Containers of another agent on this host are reached through local routes.
-        let is_remote = |(_, outer): &(String, Ipv4Addr)| *outer != address;
-        let nodes: BTreeMap<String, Ipv4Addr> =
-            self.peers.values().filter_map(location).filter(is_remote).collect();
         let locations = endpoints.iter().map(|location| (&location.node_id, &location.networks));
         let single = self.containers.values().map(|one| (&one.node_id, &one.networks));
         let locations = locations.chain(single).filter(|(node, _)| *node != own);

@@ -1,0 +1,188 @@
+//! The cluster's network encryption: changes of the setting, their progress, and key distribution.
+//!
+//! Encryption goes from off through verifying to on. Nodes keep sending plaintext while they verify
+//! their handshakes, so a failed attempt does not affect traffic. All progress is in the store, and
+//! a new leader continues from there.
+
+use shoal_proto::net::WIREGUARD_PORT;
+use shoal_proto::net::encryption::MAX_UNVERIFIED_PEERS;
+use shoal_proto::v1::{
+    ClusterEncryption, EncryptionBlocker, EncryptionMode, NodeEncryption, NodeState,
+    PeerEncryption, TaskSpec, WireguardKind,
+};
+
+use crate::dispatch::status_validation::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
+use crate::store::{Node, Store};
+
+/// Maximum number of nodes that [`blockers`] returns.
+const MAX_BLOCKERS: usize = 16;
+/// Length of a public key in bytes.
+const KEY_LEN: usize = 32;
+
+/// A request that the cluster's state does not allow.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EncryptionError {
+    /// The request needs encryption.
+    #[error("network encryption is off; turn it on with \"ctl cluster update --encryption on\"")]
+    Off,
+    /// The named network requires encryption.
+    #[error(
+        "cannot turn encryption off: network {0} has the \"encrypted\" option; remove the option \
+         or the network first"
+    )]
+    Required(String),
+}
+
+fn stored(store: &Store) -> Option<&ClusterEncryption> {
+    store.cluster()?.state.encryption.as_ref()
+}
+
+/// Returns the cluster's setting.
+#[must_use]
+pub fn setting(store: &Store) -> ClusterEncryption {
+    stored(store).cloned().unwrap_or_default()
+}
+
+/// Returns whether nodes must encrypt.
+#[must_use]
+pub fn is_on(store: &Store) -> bool {
+    stored(store).is_some_and(|setting| setting.mode() == EncryptionMode::On)
+}
+
+/// Creates a setting without failures.
+#[must_use]
+pub fn new_setting(mode: EncryptionMode, key_generation: u64) -> ClusterEncryption {
+    ClusterEncryption { mode: mode.into(), key_generation, failures: Vec::new() }
+}
+
+/// Returns the setting after a request to turn encryption on or off.
+///
+/// # Errors
+///
+/// Refuses to turn encryption off while a network requires it.
+pub fn switch(store: &Store, on: bool) -> Result<ClusterEncryption, EncryptionError> {
+    let old = setting(store);
+    match (on, old.mode()) {
+        // New keys invalidate the reports from earlier attempts.
+        (true, EncryptionMode::Off) => {
+            Ok(new_setting(EncryptionMode::Verifying, old.key_generation + 1))
+        }
+        (true, _) => Ok(old),
+        (false, _) => match store.networks().find(|network| network.spec.encrypted) {
+            Some(network) => Err(EncryptionError::Required(network.spec.name.clone())),
+            None => Ok(new_setting(EncryptionMode::Off, old.key_generation)),
+        },
+    }
+}
+
+/// Returns the setting that makes all nodes replace their keys.
+///
+/// # Errors
+///
+/// Fails unless encryption is on.
+pub fn rotate(store: &Store) -> Result<ClusterEncryption, EncryptionError> {
+    let next = new_setting(EncryptionMode::On, setting(store).key_generation + 1);
+    is_on(store).then_some(next).ok_or(EncryptionError::Off)
+}
+
+/// Returns the outcome of the running verification, or `None` if there is none yet.
+#[must_use]
+pub fn conclude(store: &Store, has_timed_out: bool) -> Option<ClusterEncryption> {
+    let old = stored(store).filter(|old| old.mode() == EncryptionMode::Verifying)?;
+    let errors = collect(store, |node| {
+        current_report(old, node).map(|one| one.error.clone()).filter(|error| !error.is_empty())
+    });
+    let is_final = has_timed_out || !errors.is_empty();
+    let failures = if errors.is_empty() { blockers(store) } else { errors };
+    if failures.is_empty() {
+        // Without a ready node, nothing has been verified.
+        let is_verified = store.nodes().any(|node| node.status.state() == NodeState::Ready);
+        return is_verified.then(|| new_setting(EncryptionMode::On, old.key_generation));
+    }
+    let off = new_setting(EncryptionMode::Off, old.key_generation);
+    is_final.then_some(ClusterEncryption { failures, ..off })
+}
+
+/// Returns some of the ready nodes that have not completed the last change.
+#[must_use]
+pub fn blockers(store: &Store) -> Vec<EncryptionBlocker> {
+    let setting = setting(store);
+    collect(store, |node| match current_report(&setting, node) {
+        None if setting.mode() == EncryptionMode::Off && node.status.encryption.is_none() => None,
+        Some(report) if report.verified || !report.error.is_empty() => None,
+        Some(report) if !report.unverified_peers.is_empty() => Some(format!(
+            "no handshake with {}; open UDP port {WIREGUARD_PORT} between the nodes",
+            report.unverified_peers.join(", ")
+        )),
+        _ => Some("has not applied the change; check the agent's log".to_owned()),
+    })
+}
+
+fn collect(store: &Store, reason: impl Fn(&Node) -> Option<String>) -> Vec<EncryptionBlocker> {
+    let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
+    let blockers = ready.filter_map(|node| {
+        Some(EncryptionBlocker { reason: reason(node)?, node: node.spec.name.clone() })
+    });
+    blockers.take(MAX_BLOCKERS).collect()
+}
+
+/// Returns the node's report if it refers to `setting`.
+fn current_report<'a>(setting: &ClusterEncryption, node: &'a Node) -> Option<&'a NodeEncryption> {
+    let report = node.status.encryption.as_ref();
+    report.filter(|one| (one.mode, one.key_generation) == (setting.mode, setting.key_generation))
+}
+
+/// Validates a node's report and returns the value to store.
+pub(crate) fn sanitize(store: &Store, node: &Node, new: &NodeEncryption) -> Option<NodeEncryption> {
+    if new.mode() == EncryptionMode::Off {
+        return None;
+    }
+    let has_key = |node: &Node| {
+        node.status.encryption.as_ref().is_some_and(|old| old.public_key == new.public_key)
+    };
+    // WireGuard identifies peers by key, so a copied key would disconnect its owner.
+    let is_valid = new.public_key.len() == KEY_LEN
+        && (has_key(node) || !store.nodes().any(|other| has_key(other)));
+    let error = match new.error.as_str() {
+        "" if !is_valid => "invalid or duplicate key; run \"ctl cluster rotate-network-keys\"",
+        error => error,
+    };
+    let peers = new.unverified_peers.iter().take(MAX_UNVERIFIED_PEERS);
+    Some(NodeEncryption {
+        public_key: if is_valid { new.public_key.clone() } else { Vec::new() },
+        unverified_peers: peers.map(|peer| truncate(peer, MAX_NAME_LEN)).collect(),
+        error: truncate(error, MAX_TEXT_LEN),
+        ..*new
+    })
+}
+
+/// Returns what other nodes need to encrypt traffic to `node`.
+pub(crate) fn peer(store: &Store, node: &Node) -> Option<PeerEncryption> {
+    let setting = stored(store).filter(|setting| setting.mode() != EncryptionMode::Off)?;
+    let report = node.status.encryption.as_ref().filter(|report| report.error.is_empty());
+    Some(PeerEncryption {
+        mode: setting.mode,
+        key_generation: setting.key_generation,
+        public_key: report.map(|report| report.public_key.clone()).unwrap_or_default(),
+        key_outdated: report.is_some_and(|report| report.key_generation != setting.key_generation),
+        address_since: node.status.address_changed_at.or(Some(node.meta.created_at)),
+    })
+}
+
+/// Returns whether tasks with this spec can only run on nodes that can encrypt.
+pub(crate) fn is_needed_by(store: &Store, spec: &TaskSpec) -> bool {
+    let attached = spec.networks.iter();
+    let mut networks = attached.filter_map(|one| store.network(one.network_id.parse().ok()?));
+    is_on(store) && networks.any(|network| network.spec.lan.is_none())
+}
+
+/// Returns whether the node can encrypt. Before its first report, its description decides.
+pub(crate) fn is_available_on(node: &Node) -> bool {
+    match &node.status.encryption {
+        Some(report) => report.error.is_empty(),
+        None => node.description.wireguard() != WireguardKind::None,
+    }
+}
+
+#[cfg(test)]
+mod tests;
