@@ -103,7 +103,7 @@ fn with_data_policy(mut mount: v1::Mount) -> Result<v1::Mount> {
         match name.as_str() {
             "x-shoal-replicas" => mount.replicas = choice(name, value, &replicas)?.into(),
             "x-shoal-disposable" => mount.disposable = choice(name, value, &flag)?,
-            "x-shoal-shared-storage" => mount.shared_storage = choice(name, value, &flag)?,
+            "x-shoal-shared" => mount.shared_storage = choice(name, value, &flag)?,
             _ => {}
         }
     }
