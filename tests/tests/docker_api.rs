@@ -5,3 +5,4 @@ pub(crate) mod images;
 mod python;
 mod socket_mount;
 mod streams;
+mod swarm;

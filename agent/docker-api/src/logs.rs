@@ -4,10 +4,10 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _};
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{ContainerLogsRequest, ContainerSpec, LogEntry, LogStream};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::Api;
 use crate::error::{ApiError, Result};
@@ -56,7 +56,7 @@ impl LogOptions {
     pub(crate) fn respond(
         self,
         framing: Framing,
-        entries: Streaming<LogEntry>,
+        entries: impl Stream<Item = Result<LogEntry, Status>> + Send + 'static,
         details: impl Fn(&LogEntry) -> String + Send + 'static,
     ) -> Response {
         let frames = entries.filter_map(move |entry| {

@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, State};
 use axum::response::Response;
+use futures_util::Stream;
 use serde_json::Value;
 use shoal_docker::filter::{Filter, passes_filters};
 use shoal_docker::{inspect_json, status};
@@ -9,6 +10,7 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     self, ListTasksRequest, LogEntry, LogsRequest, Service, Task, TaskSpec, TaskState,
 };
+use tonic::{Status, Streaming};
 
 use super::{nodes, services};
 use crate::Api;
@@ -132,7 +134,7 @@ async fn stream_logs(
     let LogOptions { follow, tail, since, until, .. } = options;
     request.options = Some(v1::LogOptions { follow, tail, since, until });
     let tty = spec.and_then(|spec| spec.container).is_some_and(|container| container.tty);
-    let entries = api.client.control.logs(request).await?.into_inner();
+    let entries = errors_last(api.client.control.logs(request).await?.into_inner());
     Ok(options.respond(Framing::for_tty(tty), entries, move |entry: &LogEntry| {
         format!(
             "com.docker.swarm.node.id={},com.docker.swarm.service.id={service_id},\
@@ -140,4 +142,20 @@ async fn stream_logs(
             entry.node_id, entry.task_id
         )
     }))
+}
+
+/// Reports an unreachable node after the logs of the other nodes, because clients stop at an error.
+fn errors_last(entries: Streaming<LogEntry>) -> impl Stream<Item = Result<LogEntry, Status>> {
+    async_stream::stream! {
+        let mut failure = None;
+        for await entry in entries {
+            match entry {
+                Ok(entry) if !entry.error.is_empty() => failure = Some(entry),
+                entry => yield entry,
+            }
+        }
+        if let Some(entry) = failure {
+            yield Ok(entry);
+        }
+    }
 }
