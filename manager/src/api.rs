@@ -11,7 +11,7 @@ mod info;
 mod ingress;
 mod lists;
 mod logs;
-mod networks;
+pub(crate) mod networks;
 mod nodes;
 mod paging;
 mod rollout;

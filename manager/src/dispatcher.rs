@@ -18,13 +18,14 @@ use shoal_core::dispatch::rate_limit::log_write_cost;
 use shoal_core::dispatch::status_validation::{self, ObservedError};
 use shoal_core::image::locations::ImageLocations;
 use shoal_core::lookup::LookupError;
+use shoal_core::network;
 use shoal_core::node::{self, Registration};
 use shoal_core::settings::Settings;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
 use shoal_proto::v1::{
-    AgentMessage, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
+    AgentMessage, CreateLocalNetworkRequest, CreateLocalNetworkResponse, RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
     ErrorReason, FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState,
     PublishLogsRequest, PublishLogsResponse, Redirect, ReportRemovedImagesRequest,
     ReportRemovedImagesResponse, ReportVolumeStepRequest, ReportVolumeStepResponse,
@@ -255,6 +256,38 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .await?;
         let networks = placed.iter().map(Into::into).collect();
         Ok(Response::new(SetContainerNetworksResponse { networks }))
+    }
+
+    async fn create_local_network(
+        &self,
+        request: Request<CreateLocalNetworkRequest>,
+    ) -> Result<Response<CreateLocalNetworkResponse>, Status> {
+        let node = calling_node(&request)?.node;
+        let spec = request.into_inner().spec.unwrap_or_default();
+        self.shared.calls.admit(node, SCAN_COST + log_write_cost(spec.encoded_len())).await?;
+        crate::linearizable_read::barrier(&self.shared.raft).await?;
+        let store = self.shared.raft.store();
+        let (id, _) = transaction::commit(&self.shared.raft, store, |store, context, changes| {
+            network::local::create(store, node, spec.clone(), context, changes)
+                .map_err(crate::api::networks::to_status)
+        })
+        .await?;
+        Ok(Response::new(CreateLocalNetworkResponse { id: id.to_string() }))
+    }
+
+    async fn remove_local_network(
+        &self,
+        request: Request<RemoveLocalNetworkRequest>,
+    ) -> Result<Response<RemoveLocalNetworkResponse>, Status> {
+        let (node, id) = (calling_node(&request)?.node, &request.get_ref().id);
+        self.shared.calls.admit(node, WRITE_COST).await?;
+        crate::linearizable_read::barrier(&self.shared.raft).await?;
+        self.change(|store, context, changes| {
+            network::local::remove(store, node, id, context, changes);
+            Ok(())
+        })
+        .await?;
+        Ok(Response::new(RemoveLocalNetworkResponse {}))
     }
 
     async fn find_blob(

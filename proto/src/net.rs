@@ -9,6 +9,7 @@ pub mod ip_range;
 pub mod lan;
 pub mod mac;
 pub mod mtu;
+mod network;
 pub mod port;
 pub mod resolver;
 pub mod static_ip;

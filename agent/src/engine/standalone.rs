@@ -32,8 +32,8 @@ use tokio::sync::watch;
 
 use exit::{RequestSequence, Run};
 pub(crate) use lookup::Target;
-pub(crate) use network::{port_warning, shown_ports};
-pub(crate) use network_attachment::{Attachment, networks};
+pub(crate) use network::{port_warning, shown_ports, unpublished_ports};
+pub(crate) use network_attachment::Attachment;
 use store::Store;
 
 use crate::cluster::role::RoleHandle;
@@ -49,7 +49,7 @@ pub(crate) enum StandaloneError {
     #[error("{message}")]
     ImageNotFound { name: String, message: String },
     #[error("{message}")]
-    NameInUse { name: String, message: String },
+    NameInUse { name: String, id: String, message: String },
     #[error("container {0} is not running")]
     NotRunning(String),
     #[error("{0}")]
@@ -266,7 +266,8 @@ impl StandaloneContainers {
     /// Looks up a container by exact name or ID.
     pub(crate) fn find_exact(&self, text: &str) -> Option<Arc<StandaloneContainer>> {
         let text = text.trim_start_matches('/');
-        self.all().into_iter().find(|one| one.id == text || one.name() == text)
+        let by_id = lock(&self.shared.list).get(shoal_proto::native_id(text)).cloned();
+        by_id.or_else(|| self.all().into_iter().find(|one| one.name() == text))
     }
 
     /// Looks up a container by name, ID or unique ID prefix.

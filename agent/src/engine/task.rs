@@ -72,6 +72,7 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
 /// unsafe: a task could restart until its ID matches a short name that this node does not know.
 pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
     const MIN_PREFIX_LEN: usize = 6;
+    let text = shoal_proto::native_id(text);
     let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
     matching.next().filter(|_| text.len() >= MIN_PREFIX_LEN && matching.next().is_none())
 }

@@ -5,6 +5,8 @@ mod container;
 
 use std::sync::Arc;
 
+use shoal_proto::NodeId;
+
 pub use container::{TaskNames, container, is_service_name, resolve_name};
 
 use crate::store::{Network, Node, Service, Stack, Store, Task, Volume};
@@ -88,17 +90,38 @@ pub fn stack<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Stack>, LookupE
     store.stack_by_name(name).ok_or_else(missing)
 }
 
-/// Finds a network by full name, ID or unique ID prefix.
+/// Finds a cluster network by full name, ID or unique ID prefix.
 ///
 /// # Errors
 ///
 /// Returns an error unless exactly one network matches.
 pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, LookupError> {
     let by_id = name.parse().ok().and_then(|id| store.network(id));
+    let by_id = by_id.filter(|network| network.node().is_none());
     match by_id.or_else(|| store.network_by_name(name)) {
         Some(network) => Ok(network),
-        None => by_id_prefix("network", name, store.networks().map(|n| (n.id.to_string(), n))),
+        None => by_id_prefix("network", name, store.cluster_networks().map(|n| (n.id.to_string(), n))),
     }
+}
+
+/// Finds a network that the standalone containers of `node` can refer to. The name of a local
+/// network takes precedence over that of a cluster network.
+///
+/// # Errors
+///
+/// Returns an error unless exactly one network matches.
+pub fn network_for_node<'a>(
+    store: &'a Store,
+    node: NodeId,
+    name: &str,
+) -> Result<&'a Arc<Network>, LookupError> {
+    if let Some(local) = store.local_networks(node).find(|local| local.spec.name == name) {
+        return Ok(local);
+    }
+    network(store, name).or_else(|error| {
+        let local = store.local_networks(node).map(|local| (local.id.to_string(), local));
+        by_id_prefix("network", name, local).map_err(|_| error)
+    })
 }
 
 /// Finds a node by name, ID or unique ID prefix.

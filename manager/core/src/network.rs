@@ -1,5 +1,6 @@
 //! Creates, removes and prunes networks, and finds their users.
 
+pub mod local;
 pub(crate) mod recreate;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,17 @@ pub enum FieldError {
     /// The name belongs to a predefined network.
     #[error("the name is reserved for a predefined network; choose another name")]
     ReservedName,
+    /// A cluster network names a node.
+    #[error("node_id: only CreateNodeNetwork creates local networks")]
+    NodeId,
+    /// The node has too many local networks, or the spec is too large.
+    #[error(
+        "a node can have {} local networks with up to {} bytes of settings each; remove unused \
+         networks with \"docker network prune\"",
+        local::MAX_PER_NODE,
+        local::MAX_SPEC_BYTES
+    )]
+    LocalQuota,
     /// The MTU is invalid.
     #[error("mtu: {0}")]
     Mtu(#[source] mtu::MtuError),
@@ -112,19 +124,7 @@ pub fn create(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<NetworkId, NetworkError> {
-    if !is_name(&spec.name) {
-        return Err(NetworkError::Name { name: spec.name });
-    }
-    // These names have a special meaning for `--network`.
-    if ["bridge", "default", "host", "none"].contains(&spec.name.as_str()) {
-        return Err(NetworkError::Field { name: spec.name, rule: FieldError::ReservedName });
-    }
-    if let Err(rule) = check_fields(&spec) {
-        return Err(NetworkError::Field { name: spec.name, rule });
-    }
-    if store.network_by_name(&spec.name).is_some() {
-        return Err(NetworkError::AlreadyExists { name: spec.name });
-    }
+    check_new(store, &spec)?;
     require_encryption(store, &spec, changes)?;
     let id = NetworkId::from_random(context.bits());
     create_all(store, vec![Network::new(id, spec, None)], context, changes)?;
@@ -149,6 +149,24 @@ pub(crate) fn require_encryption(
         _ => FieldError::Encryption(EncryptionError::Off),
     };
     Err(NetworkError::Field { name: spec.name.clone(), rule })
+}
+
+/// Validates the spec of a new network, whose name no cluster network may have.
+fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
+    if !is_name(&spec.name) {
+        return Err(NetworkError::Name { name: spec.name.clone() });
+    }
+    // These names have a special meaning for `--network`.
+    if ["bridge", "default", "host", "none"].contains(&spec.name.as_str()) {
+        return Err(NetworkError::Field { name: spec.name.clone(), rule: FieldError::ReservedName });
+    }
+    if let Err(rule) = check_fields(spec) {
+        return Err(NetworkError::Field { name: spec.name.clone(), rule });
+    }
+    if store.network_by_name(&spec.name).is_some() {
+        return Err(NetworkError::AlreadyExists { name: spec.name.clone() });
+    }
+    Ok(())
 }
 
 /// Records the creation of `networks` with their subnets allocated, so that the commit claims the
@@ -196,6 +214,9 @@ pub(crate) fn create_all(
 /// Validates the parts of a spec that do not depend on cluster state. The error names the invalid
 /// field.
 pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
+    if !spec.node_id.is_empty() {
+        return Err(FieldError::NodeId);
+    }
     mtu::check(spec).map_err(FieldError::Mtu)?;
     if let Some(lan) = &spec.lan {
         lan.parse().map_err(FieldError::Lan)?;
@@ -286,7 +307,7 @@ pub fn prune(store: &Store, request: &PruneNetworksRequest, changes: &mut Change
             && check_removable(store, network).is_ok()
     };
     let is_selected = |network: &&Arc<Network>| matches_filters(request, network);
-    let gone: Vec<_> = store.networks().filter(is_selected).filter(is_free).collect();
+    let gone: Vec<_> = store.cluster_networks().filter(is_selected).filter(is_free).collect();
     revision::delete_referencing(
         store,
         &gone.iter().map(|network| Key::Network(network.id)).collect(),

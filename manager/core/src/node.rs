@@ -216,6 +216,9 @@ pub(crate) fn remove_entry(
     for container in store.containers().filter(|container| container.node == node.id) {
         changes.delete(&Object::Container(container.clone()));
     }
+    for network in store.local_networks(node.id) {
+        changes.delete(&Object::Network(network.clone()));
+    }
     changes.delete(&Object::from(node.clone()));
     revoke_certificate(store, node, context, changes);
     Ok(())

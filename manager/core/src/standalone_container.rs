@@ -1,9 +1,10 @@
 //! Attaches standalone containers to cluster networks and allocates their addresses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::NetworkAttachmentSpec;
-use shoal_proto::{ContainerId, NodeId};
+use shoal_proto::{ContainerId, NetworkId, NodeId};
 
 use crate::allocator;
 use crate::clock_random::Context;
@@ -117,7 +118,7 @@ pub fn set_networks(
     }
     let mut networks: Vec<Attachment> = Vec::new();
     for one in &request.networks {
-        let network = lookup::network(store, &one.network_id)?;
+        let network = lookup::network_for_node(store, node, &one.network_id)?;
         let name = &network.spec.name;
         if networks.iter().any(|placed| placed.network == network.id) {
             return Err(AttachError::DuplicateNetwork { name: name.clone() });
@@ -130,7 +131,7 @@ pub fn set_networks(
             .filter(|held| address.is_empty() || held.address.addr().to_string() == address);
         let address = match held {
             Some(held) => held.address,
-            None if !network.spec.attachable => {
+            None if !network.spec.attachable && network.node().is_none() => {
                 return Err(AttachError::NotAttachable { name: name.clone() });
             }
             None => {
@@ -170,6 +171,24 @@ pub fn set_networks(
         }
     }
     Ok(networks)
+}
+
+/// Detaches standalone containers from the networks being deleted.
+pub(crate) fn detach_containers(
+    store: &Store,
+    gone: &BTreeSet<NetworkId>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let is_gone = |held: &Attachment| gone.contains(&held.network);
+    for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
+        let mut left = (**container).clone();
+        left.networks.retain(|held| !is_gone(held));
+        match left.networks.is_empty() {
+            true => changes.delete(&Object::Container(Arc::clone(container))),
+            false => changes.update(context, left),
+        }
+    }
 }
 
 /// Returns the bytes that a container counts against [`MAX_NAME_BYTES_PER_NODE`].

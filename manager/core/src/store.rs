@@ -195,13 +195,26 @@ impl Store {
         self.tables.networks.get(&id)
     }
 
-    /// Returns the network with the given full name.
+    /// Returns the cluster network with the given full name.
     #[must_use]
     pub fn network_by_name(&self, name: &str) -> Option<&Arc<Network>> {
         match self.claims.name(ObjectKind::Network, name)? {
             Key::Network(id) => self.tables.networks.get(&id),
             _ => None,
         }
+    }
+
+    /// Returns the networks that are not local to a node, in ID order.
+    pub fn cluster_networks(&self) -> impl Iterator<Item = &Arc<Network>> {
+        self.networks().filter(|network| network.spec.node_id.is_empty())
+    }
+
+    /// Returns the local networks of a node.
+    pub fn local_networks(&self, node: NodeId) -> impl Iterator<Item = &Arc<Network>> {
+        self.used_by.get(Key::Node(node)).filter_map(|key| match key {
+            Key::Network(id) => self.tables.networks.get(&id),
+            _ => None,
+        })
     }
 
     /// Returns all networks in ID order.

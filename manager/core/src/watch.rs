@@ -71,7 +71,7 @@ impl Subject {
         let object = match self.object(store) {
             Some(Object::Node(node)) => Wire::Node(view::node(store, group, &node)),
             Some(Object::Stack(stack)) => Wire::Stack(view::stack_summary(store, &stack)),
-            Some(Object::Network(network)) => Wire::Network((&*network).into()),
+            Some(Object::Network(network)) if network.node().is_none() => Wire::Network((&*network).into()),
             Some(Object::Payload(payload)) if self.kind == WatchKind::Secret => {
                 Wire::Secret(view::payload_summary(store, &payload))
             }

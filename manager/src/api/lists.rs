@@ -69,7 +69,7 @@ pub(super) fn networks(
     request: &v1::ListNetworksRequest,
 ) -> Result<v1::ListNetworksResponse, Status> {
     let page = Page::parse(request.page_size, &request.page_token)?;
-    let networks = store.networks().filter(|network| {
+    let networks = store.cluster_networks().filter(|network| {
         network.spec.name.starts_with(&request.name_prefix)
             && matches_labels(&network.spec.labels, &request.labels, &[])
     });

@@ -15,7 +15,7 @@ use tonic::Status;
 use super::Api;
 use super::error::not_found;
 
-pub(super) fn to_status(error: NetworkError) -> Status {
+pub(crate) fn to_status(error: NetworkError) -> Status {
     let message = error.to_string();
     match error {
         NetworkError::Name { .. } | NetworkError::Field { .. } | NetworkError::Addresses { .. } => {

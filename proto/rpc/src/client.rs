@@ -37,6 +37,9 @@ use crate::newer_client::PROTOCOL_KEY;
 
 /// Metadata key that selects, by name or ID, the node that serves a per-node call.
 pub const TARGET_NODE_KEY: &str = "shoal-target-node";
+/// Metadata key that makes container names resolve as in Docker: only on the serving node, and
+/// never by the name of a service.
+pub const EXACT_CONTAINER_KEY: &str = "shoal-exact-container";
 /// Value of a request's `node` field that selects every node.
 pub const ALL_NODES: &str = "*";
 /// Maximum response size in bytes, sized for listings of a large cluster.

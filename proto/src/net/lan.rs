@@ -146,10 +146,3 @@ impl LanSpec {
     }
 }
 
-impl NetworkSpec {
-    /// Returns the Docker name of the network's driver.
-    #[must_use]
-    pub fn driver(&self) -> &str {
-        self.lan.as_ref().map_or("overlay", |lan| &lan.driver)
-    }
-}

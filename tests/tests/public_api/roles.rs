@@ -20,7 +20,7 @@ const VIEWER: &str = "
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
     GetUsage GetUsageHistory GetVolumeOperation GetVolumeProgress InspectContainer InspectImage
     InspectVolume ListBuildCache ListClusterVolumes ListConfigs ListContainers ListImages
-    ListMountChanges ListNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
+    ListMountChanges ListNetworks ListNodeNetworks ListNodes ListRoutes ListSecrets ListServices ListStackRevisions
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     WhoAmI";
 const DEPLOYER: &str = "

@@ -130,6 +130,27 @@ impl Containers for ContainersApi {
         reply(self.ops.get_node_network(request.into_inner()))
     }
 
+    async fn list_node_networks(
+        &self,
+        _: Request<v1::ListNodeNetworksRequest>,
+    ) -> Reply<v1::ListNodeNetworksResponse> {
+        reply(Ok(v1::ListNodeNetworksResponse { networks: self.ops.node_networks() }))
+    }
+
+    async fn create_node_network(
+        &self,
+        request: Request<v1::CreateNodeNetworkRequest>,
+    ) -> Reply<v1::CreateNodeNetworkResponse> {
+        reply(self.ops.create_node_network(request.into_inner()).await)
+    }
+
+    async fn remove_node_network(
+        &self,
+        request: Request<v1::RemoveNodeNetworkRequest>,
+    ) -> Reply<v1::RemoveNodeNetworkResponse> {
+        reply(self.ops.remove_node_network(request.into_inner()).await)
+    }
+
     async fn inspect_container(
         &self,
         request: Request<v1::InspectContainerRequest>,

@@ -23,6 +23,12 @@ impl From<OpError> for Status {
             OpError::Build(error) => build(&error, message),
             OpError::Archive(error) => archive(&error, message),
             OpError::Input { source, .. } => Self::from_error(source),
+            OpError::NetworkExists(name) => {
+                Self::already_exists(message).with_object(NameInUse, "network", &name)
+            }
+            OpError::NetworkInUse { name, .. } => {
+                Self::failed_precondition(message).with_object(InUse, "network", &name)
+            }
             OpError::NetworkNotFound(name) => {
                 Self::not_found(message).with_object(NotFound, "network", &name)
             }
@@ -64,8 +70,8 @@ fn container(error: &StandaloneError, message: String) -> Status {
         StandaloneError::ImageNotFound { name, .. } => {
             Status::unknown(message).with_object(NotFound, "image", name)
         }
-        StandaloneError::NameInUse { name, .. } => {
-            Status::failed_precondition(message).with_object(NameInUse, "container", name)
+        StandaloneError::NameInUse { name, id, .. } => {
+            Status::failed_precondition(message).with_object(NameInUse, "container", name).with_detail("id", id)
         }
         StandaloneError::NotRunning(name) => {
             Status::failed_precondition(message).with_object(NotRunning, "container", name)
@@ -159,7 +165,7 @@ mod tests {
             (StandaloneError::Missing(name()).into(), NotFound, "container"),
             (StandaloneError::NotRunning(name()).into(), NotRunning, "container"),
             (
-                StandaloneError::NameInUse { name: name(), message: String::new() }.into(),
+                StandaloneError::NameInUse { name: name(), id: name(), message: String::new() }.into(),
                 NameInUse,
                 "container",
             ),

@@ -15,6 +15,7 @@ use shoal_manager::ca::Credentials;
 use shoal_proto::v1::{ErrorReason, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
+use shoal_rpc::client::EXACT_CONTAINER_KEY;
 use shoal_rpc::dial::{node_endpoint, root_cause};
 use shoal_rpc::framing::{prepend_message, split_first_message};
 use shoal_rpc::limit::decode::checked_response;
@@ -27,6 +28,7 @@ use tower::{Service, ServiceExt};
 
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};
+use crate::engine::ops::OpError;
 use crate::engine::standalone::{StandaloneContainers, StandaloneError};
 
 /// Request header that restricts the lookup to local containers. Used when copying a container's
@@ -127,6 +129,11 @@ impl ContainerRouter {
         let name = name.map_err(invalid)?;
         let role = self.role.current().await;
         let found = match &role {
+            _ if head.headers.contains_key(EXACT_CONTAINER_KEY) => {
+                let name = name.as_deref().unwrap_or_default();
+                self.standalone.reject_service_name(name).map_err(OpError::from)?;
+                None
+            }
             Role::Manager(manager) => match &name {
                 Some(name) => self.find(&manager.store(), name)?,
                 None => None,

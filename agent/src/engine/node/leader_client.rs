@@ -6,7 +6,7 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::Code;
+use tonic::{Code, Response, Status};
 use tonic::transport::Channel;
 
 /// How long to wait for a leader. Longer than a typical election.
@@ -64,6 +64,21 @@ impl LeaderClient {
         &self,
         request: &SetContainerNetworksRequest,
     ) -> Result<SetContainerNetworksResponse, LeaderError> {
+        self.call(|mut client| async move { client.set_container_networks(request.clone()).await }).await
+    }
+
+    /// Sends a request that is safe to repeat, waiting briefly for a leader.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the request is rejected or no leader is available.
+    pub(crate) async fn call<T, F>(
+        &self,
+        send: impl Fn(DispatcherClient<Channel>) -> F,
+    ) -> Result<T, LeaderError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let mut channels = self.channel.subscribe();
         let mut last = "no manager is reachable".to_owned();
@@ -73,10 +88,8 @@ impl LeaderClient {
             };
             // The sender is in `self`.
             let Some(channel) = channel.ok().and_then(|channel| channel.clone()) else { continue };
-            let mut client = DispatcherClient::new(channel);
-            match timeout_at(deadline, client.set_container_networks(request.clone())).await {
+            match timeout_at(deadline, send(DispatcherClient::new(channel))).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                // The request is idempotent, so retry it.
                 Ok(Err(status))
                     if matches!(
                         status.code(),
@@ -89,7 +102,7 @@ impl LeaderClient {
                     let message = status.message().to_owned();
                     return Err(match status.code() {
                         Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
-                        Code::FailedPrecondition => LeaderError::Conflict(message),
+                        Code::FailedPrecondition | Code::AlreadyExists => LeaderError::Conflict(message),
                         _ => LeaderError::Failed(message),
                     });
                 }

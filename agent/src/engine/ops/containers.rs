@@ -7,6 +7,7 @@ mod exec_instances;
 mod execs;
 mod files;
 mod inspect;
+mod networks;
 mod port_forward;
 mod prune;
 mod stats;
@@ -37,6 +38,8 @@ pub(crate) struct ContainerOps {
     execs: execs::Execs,
     exec_instances: exec_instances::ExecInstances,
     commits: commit::CommitLocks,
+    /// Serializes the creation of local networks, so that their names and subnets stay unique.
+    network_creation: tokio::sync::Mutex<()>,
 }
 
 impl ContainerOps {
@@ -46,6 +49,7 @@ impl ContainerOps {
             execs: execs::Execs::default(),
             exec_instances: Default::default(),
             commits: commit::CommitLocks::default(),
+network_creation: Default::default(),
         }
     }
 
@@ -75,7 +79,7 @@ impl ContainerOps {
         container: &Arc<StandaloneContainer>,
     ) -> Result<ContainerResponse, OpError> {
         let warnings = self.standalone.persist(container).await.into_iter().collect();
-        Ok(ContainerResponse { id: container.id.clone(), warnings })
+        Ok(ContainerResponse { id: container.id.clone(), warnings, unchanged: false })
     }
 
     /// Checks the symlinks in the container's mount sources and returns the warnings.
@@ -106,7 +110,7 @@ impl ContainerOps {
                 task.slot
             ));
         }
-        Ok(ContainerResponse { id: task.id.clone(), warnings })
+        Ok(ContainerResponse { id: task.id.clone(), warnings, unchanged: false })
     }
 }
 
@@ -139,7 +143,7 @@ fn platform_warning(image: &shoal_image::Platform) -> Option<String> {
 }
 
 fn done(id: &str) -> Result<ContainerResponse, OpError> {
-    Ok(ContainerResponse { id: id.to_owned(), warnings: Vec::new() })
+    Ok(ContainerResponse { id: id.to_owned(), ..Default::default() })
 }
 
 /// Each method implements the `Containers` RPC of the same name, which documents its behavior.
@@ -170,8 +174,12 @@ impl ContainerOps {
         let container = self.find_standalone(&request.container)?;
         // The start repeats a refusal and records it in the container's state.
         let warnings = self.check_mounts(&container).unwrap_or_default();
+        let unchanged = container.is_up();
         match self.standalone.start(&container, None).await {
-            Ok(_) => Ok(with_warnings(self.persist_and_reply(&container).await?, warnings)),
+            Ok(_) => {
+                let response = self.persist_and_reply(&container).await?;
+                Ok(ContainerResponse { unchanged, ..with_warnings(response, warnings) })
+            }
             Err(failure) => {
                 // Docker clients wait for the removal of a `--rm` container that failed to start.
                 if !container.is_up() {
@@ -190,8 +198,9 @@ impl ContainerOps {
         let signal = parse_signal(&request.signal)?;
         match self.target(&request.container)? {
             Target::Standalone(container) => {
+                let unchanged = !container.may_run();
                 self.standalone.stop(&container, grace, signal).await?;
-                self.persist_and_reply(&container).await
+                Ok(ContainerResponse { unchanged, ..self.persist_and_reply(&container).await? })
             }
             Target::Task(task) => self.stop_task(&task, (signal, grace), false).await,
         }
@@ -305,7 +314,7 @@ impl ContainerOps {
         caller: Caller,
     ) -> Result<ListContainersResponse, OpError> {
         let mut containers = inspect::list(&self.standalone, request.all);
-        inspect::add_commands(self.node(), &mut containers).await;
+        inspect::add_task_images(self.node(), &mut containers).await;
         inspect::replace_stale_image_names(self.node(), &mut containers);
         if request.sizes {
             for container in &mut containers {
@@ -313,17 +322,6 @@ impl ContainerOps {
             }
         }
         Ok(ListContainersResponse { containers, ..Default::default() })
-    }
-
-    pub(crate) fn get_node_network(
-        &self,
-        request: v1::GetNetworkRequest,
-    ) -> Result<v1::GetNetworkResponse, OpError> {
-        let name = request.network;
-        match inspect::node_network(&self.standalone, &name) {
-            Some(network) => Ok(network),
-            None => Err(OpError::NetworkNotFound(name)),
-        }
     }
 
     pub(crate) async fn inspect_container(

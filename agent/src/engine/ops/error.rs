@@ -29,6 +29,10 @@ pub(crate) enum OpError {
     Runtime(RuntimeError),
     #[error("no such network: {0}")]
     NetworkNotFound(String),
+    #[error("network {0} already exists")]
+    NetworkExists(String),
+    #[error("network {name} has active endpoints; stop or disconnect {} first", users.join(", "))]
+    NetworkInUse { name: String, users: Vec<String> },
     #[error("no exec {0} in the container")]
     ExecNotFound(String),
     #[error("the container is not running")]

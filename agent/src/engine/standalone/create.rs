@@ -56,7 +56,7 @@ impl StandaloneContainers {
                     config.name,
                     container::short_id(&other.id)
                 );
-                return Err(StandaloneError::NameInUse { name: config.name.clone(), message });
+                return Err(StandaloneError::NameInUse { name: config.name.clone(), id: other.id.clone(), message });
             }
         }
         let _creating = CreationGuard::new(self, &id);
@@ -172,9 +172,9 @@ impl StandaloneContainers {
         let _naming = self.shared.naming.lock().await;
         let name = name::strip_slash(name);
         name::check(name).map_err(StandaloneError::Invalid)?;
-        if self.is_taken(name) {
+        if let Some(other) = self.all().iter().find(|one| one.name() == name) {
             let message = format!("the name {name:?} is taken");
-            return Err(StandaloneError::NameInUse { name: name.to_owned(), message });
+            return Err(StandaloneError::NameInUse { name: name.to_owned(), id: other.id.clone(), message });
         }
         let old = container.name();
         self.change(container, |record| {

@@ -33,6 +33,19 @@ impl Target {
 }
 
 impl StandaloneContainers {
+    /// Fails if `text` selects tasks by their service instead of by a container's own name or ID.
+    pub(crate) fn reject_service_name(&self, text: &str) -> Result<(), StandaloneError> {
+        let text = text.trim_start_matches('/');
+        if self.find_exact(text).is_some() {
+            return Ok(());
+        }
+        match task::find(self.node(), text) {
+            Ok(task) if task::name(&task) == text || text.contains(&task.id) => Ok(()),
+            Err(LookupError::Missing { .. }) => Ok(()),
+            _ => Err(StandaloneError::Missing(text.to_owned())),
+        }
+    }
+
     /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone
     /// containers over tasks.
     pub(crate) fn target(&self, text: &str) -> Result<Target, StandaloneError> {

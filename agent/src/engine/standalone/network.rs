@@ -256,7 +256,16 @@ impl StandaloneContainers {
 fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<PortSpec> {
     let value: serde_json::Value = serde_json::from_str(image_config).unwrap_or_default();
     let ports = value["config"]["ExposedPorts"].as_object();
-    let specs = ports.into_iter().flat_map(|ports| ports.keys()).filter_map(|text| {
+    unpublished_ports(ports.into_iter().flat_map(|ports| ports.keys()), own, published)
+}
+
+/// Returns the image's exposed ports and `own`, except for duplicates and published ports.
+pub(crate) fn unpublished_ports<'a>(
+    of_image: impl Iterator<Item = &'a String>,
+    own: &[PortSpec],
+    published: &[PortSpec],
+) -> Vec<PortSpec> {
+    let specs = BTreeSet::from_iter(of_image).into_iter().filter_map(|text| {
         let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let protocol = match protocol {
             "udp" => PortProtocol::Udp,
@@ -282,11 +291,10 @@ fn exposed(image_config: &str, own: &[PortSpec], published: &[PortSpec]) -> Vec<
 
 /// Returns the ports to show in listings: the published ones and, while the container is attached,
 /// the exposed ones.
-pub(crate) fn shown_ports(record: &ContainerRecord) -> Vec<PortSpec> {
-    let config = record.config.clone().unwrap_or_default();
+pub(crate) fn shown_ports(record: &ContainerRecord, image: &oci_spec::image::Config) -> Vec<PortSpec> {
     let mut ports = record.ports.clone();
-    if record.attached && is_attached(&config) {
-        ports.extend(exposed(&record.image_config, &config.exposed, &ports));
+    if let Some(config) = record.config.as_ref().filter(|config| record.attached && is_attached(config)) {
+        ports.extend(unpublished_ports(image.exposed_ports().iter().flatten(), &config.exposed, &ports));
     }
     ports
 }

@@ -144,6 +144,7 @@ impl Assigned {
                 .iter()
                 .filter_map(|(id, known)| Some((id.clone(), network(known)?)))
                 .collect(),
+            network_objects: self.networks.values().cloned().collect(),
             mtus: self
                 .networks
                 .iter()

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use shoal_proto::NodeId;
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
 use super::error::SubnetError;
@@ -43,7 +44,9 @@ impl SubnetAllocation {
 
 /// Chooses and validates the subnets and gateway for a network.
 pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<SubnetAllocation, SubnetError> {
-    let subnet = if spec.subnet.is_empty() {
+    let subnet = if spec.subnet.is_empty() && !spec.node_id.is_empty() {
+        SubnetCandidates::new(store, spec).local().ok_or(SubnetError::Exhausted { pools: POOLS })?
+    } else if spec.subnet.is_empty() {
         let ranges = SubnetCandidates::new(store, spec);
         let shared =
             (spec.name == DEFAULT_NETWORK).then(|| ranges.free(SHARED_PREFIX_LENGTH)).flatten();
@@ -114,7 +117,23 @@ impl<'a> SubnetCandidates<'a> {
         let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
         let routed = RouteSet::from_nodes(self.store.nodes());
-        pools.next()?.chain(pools.flatten().take(1)).find(|range| !routed.overlaps(*range))
+        pools.next()?.chain(pools.flatten().take(1)).find(|range| {
+            !routed.overlaps(*range) && overlapping_local(self.store, self.spec, (*range).into()).is_none()
+        })
+    }
+
+    /// Finds a subnet for a local network, preferably outside the routes of all nodes. The search
+    /// starts at the end of a pool, away from where cluster networks are allocated.
+    fn local(&self) -> Option<Ipv4Net> {
+        let descending = |pool: Ipv4Net| {
+            Vec::from_iter(pool.subnets(PREFIX_LENGTH).into_iter().flatten()).into_iter().rev()
+        };
+        let first_outside = |routed: &RouteSet| {
+            POOLS.into_iter().flat_map(descending).find(|range| {
+                !routed.overlaps(*range) && overlap(self.store, self.spec, (*range).into()).is_none()
+            })
+        };
+        first_outside(&RouteSet::from_nodes(self.store.nodes())).or_else(|| first_outside(&self.manager_routes))
     }
 
     /// Returns the subnet that overlaps routes on the fewest nodes. This fallback keeps one host's
@@ -165,23 +184,36 @@ fn is_usable(subnet: Ipv4Net) -> bool {
 /// routes to the subnet of a LAN network.
 pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
     let route = || {
-        let (node, route) = routes(store, subnet).next().filter(|_| spec.lan.is_none())?;
+        let (node, route) = routes(store, spec, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
-    overlapping_network(store, spec, subnet).or_else(route)
+    overlapping_local(store, spec, subnet).or_else(|| overlapping_network(store, spec, subnet)).or_else(route)
 }
 
 fn overlaps(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-/// Describes another network that overlaps `subnet`, if any.
+/// Describes another cluster network that overlaps `subnet`, if any.
 pub(super) fn overlapping_network(
     store: &Store,
     spec: &NetworkSpec,
     subnet: IpNet,
 ) -> Option<String> {
-    let others = store.networks().filter(|network| network.spec.name != spec.name);
+    first_overlap(store.cluster_networks().filter(|network| network.spec.name != spec.name), subnet)
+}
+
+/// Describes a local network that overlaps `subnet` on a node that `spec` extends to, if any. Like
+/// host routes, these subnets are chosen by untrusted nodes.
+pub(super) fn overlapping_local(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
+    match spec.node_id.parse() {
+        Ok(node) => first_overlap(store.local_networks(node), subnet),
+        Err(_) => first_overlap(store.networks().filter(|one| !one.spec.node_id.is_empty()), subnet),
+    }
+    .map(|network| format!("the local {network}"))
+}
+
+fn first_overlap<'a>(others: impl Iterator<Item = &'a Arc<Network>>, subnet: IpNet) -> Option<String> {
     for other in others {
         let mut ranges = other.subnet.into_iter().chain(other.subnet6.map(IpNet::V6));
         if let Some(taken) = ranges.find(|range| overlaps(range, &subnet)) {
@@ -191,9 +223,11 @@ pub(super) fn overlapping_network(
     None
 }
 
-/// Returns the nodes with a host route that overlaps `subnet`, each with its first such route.
-fn routes(store: &Store, subnet: IpNet) -> impl Iterator<Item = (&Arc<Node>, IpNet)> {
-    store.nodes().filter_map(move |node| {
+/// Returns the network's nodes with a host route that overlaps `subnet`, each with its first such
+/// route.
+fn routes<'a>(store: &'a Store, spec: &NetworkSpec, subnet: IpNet) -> impl Iterator<Item = (&'a Arc<Node>, IpNet)> {
+    let only: Option<NodeId> = spec.node_id.parse().ok();
+    store.nodes().filter(move |node| only.is_none_or(|id| id == node.id)).filter_map(move |node| {
         let route = host_routes::routes(node).find(|route| overlaps(route, &subnet));
         route.map(|route| (node, route))
     })

@@ -9,7 +9,7 @@ use shoal_proto::v1::NetworkSpec;
 
 use super::error::SubnetError;
 use super::host_routes::RouteSet;
-use super::subnet::{allocation_order, overlap, overlapping_network};
+use super::subnet::{allocation_order, overlap, overlapping_local, overlapping_network};
 use crate::store::Store;
 
 /// Prefix length of allocated subnets (RFC 4291, section 2.5.4).
@@ -27,14 +27,14 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
         return Ok(None);
     }
     let pool = pool(store);
-    let free = |routed: RouteSet| {
+    let free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
         allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
-            !routed.overlaps(*one) && overlapping_network(store, spec, (*one).into()).is_none()
+            !routed.overlaps(*one) && overlapping_network(store, spec, (*one).into()).is_none() && !(avoid_local && overlapping_local(store, spec, (*one).into()).is_some())
         })
     };
-    // A worker whose routes cover the whole pool must not block allocation.
-    match free(RouteSet::from_nodes(store.nodes())).or_else(|| free(RouteSet::from_managers(store)))
+    // A worker whose routes or local networks cover the whole pool must not block allocation.
+    match free(RouteSet::from_nodes(store.nodes()), true).or_else(|| free(RouteSet::from_managers(store), !spec.node_id.is_empty()))
     {
         Some(free) => Ok(Some(free)),
         None => Err(SubnetError::ExhaustedIpv6 { pool }),

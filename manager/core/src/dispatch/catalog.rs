@@ -71,7 +71,7 @@ impl PartialEq for NodeVersions {
     }
 }
 
-/// A task or standalone container that may hold network addresses.
+/// A task, standalone container or local network that may hold network addresses.
 #[derive(Debug, Clone, PartialEq)]
 struct Holder {
     node: NodeId,
@@ -272,6 +272,9 @@ impl<'a> Update<'a> {
             let first = Key::Container(ContainerId::from_bits(0));
             touched.extend(on_it.into_iter().flat_map(|entries| entries.keys_from(first)));
         }
+        // A node knows its local networks even while they have no containers.
+        let node = self.store.network(id).and_then(|network| network.node());
+        self.set_holder(key, node.map(|node| Holder { node, networks: [id].into(), service: None }));
         let change = self.store.network(id).map(|network| Change::Network((&**network).into()));
         self.publish(key, change, topics(is_published, [id]).into());
     }

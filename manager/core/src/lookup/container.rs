@@ -86,6 +86,7 @@ pub fn resolve_name<'a, T>(
     text: &str,
     tasks: impl Iterator<Item = (TaskNames<'a>, T)>,
 ) -> Result<T, LookupError> {
+    let text = shoal_proto::native_id(text);
     let matches = tasks.filter_map(|(one, task)| Some((one.match_kind(text)?, one, task)));
     let mut matches: Vec<(MatchKind, TaskNames<'a>, T)> = matches.collect();
     let nearest = matches.iter().map(|(kind, ..)| *kind).min();

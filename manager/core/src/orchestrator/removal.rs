@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::NetworkId;
 use shoal_proto::v1::TaskState;
 
 use super::fencing::Lost;
@@ -12,7 +11,8 @@ use super::leader_state::LeaderState;
 use super::stop;
 use crate::clock_random::{Context, earliest};
 use crate::revision;
-use crate::store::{Attachment, Changes, Key, Network, Object, Payload, Service, Stack, Store};
+use crate::standalone_container::detach_containers;
+use crate::store::{Changes, Key, Network, Object, Payload, Service, Stack, Store};
 
 /// Maximum bytes of payloads rewritten per pass. A Raft entry is limited to 16 MiB and also holds
 /// other changes.
@@ -130,20 +130,3 @@ fn next_to_remove<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a
         .filter(move |service| is_cycle || !needed.contains(service.spec.name.as_str()))
 }
 
-/// Detaches standalone containers from the networks being deleted.
-fn detach_containers(
-    store: &Store,
-    gone: &BTreeSet<NetworkId>,
-    context: &Context<'_>,
-    changes: &mut Changes,
-) {
-    let is_gone = |held: &Attachment| gone.contains(&held.network);
-    for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
-        let mut left = (**container).clone();
-        left.networks.retain(|held| !is_gone(held));
-        match left.networks.is_empty() {
-            true => changes.delete(&Object::Container(Arc::clone(container))),
-            false => changes.update(context, left),
-        }
-    }
-}

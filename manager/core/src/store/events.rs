@@ -230,7 +230,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             }
             (None, Object::Token(new)) => Some(token("create", new)),
             (Some(_), Object::Token(new)) => Some(token("update", new)),
-            (None, Object::Network(new)) => Some(network("create", new)),
+            (None, Object::Network(new)) if new.node().is_none() => Some(network("create", new)),
             (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
                 Some(payload_entry(action, new).with("version", new.number))
@@ -245,7 +245,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
                 Some(EntryBuilder::new("notifier", "remove", old.id, &old.name))
             }
             Object::Token(old) => Some(token("remove", old)),
-            Object::Network(old) => Some(network("remove", old)),
+            Object::Network(old) if old.node().is_none() => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
             Object::Payload(old) if secrets_configs::emits_events(old.kind()) => store
                 .newest_payload(old.kind(), &old.spec.name)

@@ -550,6 +550,12 @@ impl Network {
         Self { id, meta, spec, stack, subnet: None, gateway: None, subnet6: None }
     }
 
+    /// Returns the node of a local network, or `None` for a cluster network.
+    #[must_use]
+    pub fn node(&self) -> Option<NodeId> {
+        self.spec.node_id.parse().ok()
+    }
+
     /// Returns the IPv6 address paired with an IPv4 address, if the network has IPv6. Both
     /// addresses have the same holder.
     #[must_use]

@@ -85,6 +85,10 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
         Object::Alert(_) => Vec::new(),
+        // Other nodes may reuse the name and the subnets of a local network.
+        Object::Network(network) if network.node().is_some() => {
+            network.gateway.map(|gateway| address(network.id, gateway)).into_iter().collect()
+        }
         Object::Network(network) => {
             let ranges = network.subnet.into_iter().chain(network.subnet6.map(IpNet::V6));
             let gateway = network.gateway.map(|gateway| address(network.id, gateway));

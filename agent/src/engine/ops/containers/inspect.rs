@@ -2,28 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use oci_spec::image::ImageConfiguration;
+use oci_spec::image::{Config, ImageConfiguration};
 use shoal_image::Image;
 use shoal_proto::v1::{
-    AllocatedAddress, ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord,
-    ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkResponse,
-    InspectContainerResponse, InterfaceSpec, MountType, Network, NetworkSpec, Task, TaskState,
+    ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord,
+    ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary,
+    InspectContainerResponse, InterfaceSpec, MountType, PortSpec, Task, TaskState,
 };
 
 use crate::engine::node::{Node, is_by_name};
 use crate::engine::ops::directory_size;
 use crate::engine::standalone::{
-    self, Attachment, StandaloneContainer, StandaloneContainers, shown_ports,
+    unpublished_ports, Attachment, StandaloneContainer, StandaloneContainers, shown_ports,
 };
 use crate::engine::{Caller, container, task};
 
 /// Lists containers, newest first. Task commands come only from the service spec until
-/// [`add_commands`] completes them.
+/// [`add_task_images`] completes them.
 pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<ContainerSummary> {
-    let own = standalone
-        .all()
-        .into_iter()
-        .map(|container| summary(standalone.node(), &container.record()));
+    let mut images: BTreeMap<String, ImageConfiguration> = BTreeMap::new();
+    let own = standalone.all().into_iter().filter(|one| all || one.is_up()).map(|container| {
+        let record = container.record();
+        let parse = || serde_json::from_str(&record.image_config).unwrap_or_default();
+        summary(standalone, &record, images.entry(record.image_id.clone()).or_insert_with(parse))
+    });
     let tasks = task::all(standalone.node()).into_iter();
     let tasks = tasks.filter_map(|task| task_summary(standalone.node(), &task));
     let mut shown: Vec<ContainerSummary> = own.chain(tasks).collect();
@@ -34,8 +36,8 @@ pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<Containe
     shown
 }
 
-/// Fills in the image ID and effective command of task containers, including the image's defaults.
-pub(super) async fn add_commands(node: &Node, shown: &mut [ContainerSummary]) {
+/// Completes the summaries of task containers with the defaults of their images.
+pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary]) {
     if shown.iter().all(|one| one.task_id.is_empty()) {
         return;
     }
@@ -43,10 +45,8 @@ pub(super) async fn add_commands(node: &Node, shown: &mut [ContainerSummary]) {
     let tasks: BTreeMap<String, Task> = tasks.collect();
     for one in shown {
         if let Some(task) = tasks.get(&one.task_id) {
-            let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
-            let image = image_of(node, &task.id, &spec.image).await;
-            one.image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
-            one.command = task_command(&spec, image);
+            let image = image_of(node, &task.id, &one.image).await;
+            add_task_image(one, task, image.as_ref());
         }
     }
 }
@@ -54,18 +54,35 @@ pub(super) async fn add_commands(node: &Node, shown: &mut [ContainerSummary]) {
 /// Shows the image ID for standalone containers whose image name no longer refers to that image, as
 /// Docker does.
 pub(super) fn replace_stale_image_names(node: &Node, shown: &mut [ContainerSummary]) {
+    let mut ids = BTreeMap::new();
     for one in shown.iter_mut().filter(|one| one.task_id.is_empty()) {
-        let current_id = node.images.id_of(&one.image).map(|id| id.to_string());
+        let resolve = || node.images.id_of(&one.image).map(|id| id.to_string());
+        let current_id: &Option<String> = ids.entry(one.image.clone()).or_insert_with(resolve);
         if current_id.as_ref() != Some(&one.image_id) {
             one.image.clone_from(&one.image_id);
         }
     }
 }
 
-/// Returns a task's effective command, or just the spec's if the image is no longer on the node.
-fn task_command(spec: &ContainerSpec, image: Option<Image>) -> Vec<String> {
-    let own = image.and_then(|image| image.config.config().clone()).unwrap_or_default();
-    container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref())
+/// Adds the image's ID, default command, labels and exposed ports to the summary of a task.
+fn add_task_image(summary: &mut ContainerSummary, task: &Task, image: Option<&Image>) {
+    let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    let (Some(spec), Some(image)) = (spec, image) else { return };
+    let own = image.config.config().clone().unwrap_or_default();
+    summary.image_id = image.id.to_string();
+    summary.command = container::command(spec, own.entrypoint().as_deref(), own.cmd().as_deref());
+    summary.labels = with_image_labels(&own, &summary.labels);
+    if is_up(summary) {
+        // Ports of the routing mesh are exposed by the container, but published by its service.
+        let targets = task.ports.iter().map(|port| PortSpec {
+            protocol: port.protocol,
+            target_port: port.target_port,
+            ..PortSpec::default()
+        });
+        let of_image = own.exposed_ports().iter().flatten();
+        let exposed = unpublished_ports(of_image, &Vec::from_iter(targets), &summary.ports);
+        summary.ports.extend(exposed);
+    }
 }
 
 /// Returns the image that a task was created from. If its snapshot is gone, resolves `name`
@@ -84,35 +101,58 @@ fn is_up(summary: &ContainerSummary) -> bool {
     matches!(status, Running | Paused | Restarting)
 }
 
-fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
+fn summary(
+    standalone: &StandaloneContainers,
+    record: &ContainerRecord,
+    image: &ImageConfiguration,
+) -> ContainerSummary {
     let config = record.config.clone().unwrap_or_default();
-    let networks = standalone::networks(&config);
     let spec = config.spec.unwrap_or_default();
-    let image: ImageConfiguration = serde_json::from_str(&record.image_config).unwrap_or_default();
-    let networks = match (networks.is_empty(), spec.network_mode.as_str()) {
-        // The container shares another container's network namespace.
-        (true, mode) if mode.starts_with("container:") => Vec::new(),
-        (true, mode) => vec![mode.to_owned()],
-        (false, _) => networks.into_iter().map(|network| network.network).collect(),
-    };
     let own = image.config().clone().unwrap_or_default();
-    let of_image = own.labels().iter().flatten().filter(|(name, _)| !is_ownership_label(name));
-    let labels = of_image.chain(&spec.labels);
-    let labels = labels.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let attachments = standalone.current_attachments(record).into_iter();
+    let endpoints = attachments.map(|(wanted, attachment)| match attachment {
+        Some(attachment) => network_info(&attachment),
+        None => ContainerNetworkInfo {
+            name: wanted.network,
+            mac_address: wanted.mac_address,
+            aliases: wanted.aliases,
+            ..ContainerNetworkInfo::default()
+        },
+    });
+    let endpoints: Vec<_> = endpoints.chain(mode_endpoint(&spec)).collect();
     ContainerSummary {
         id: record.id.clone(),
         name: config.name,
         image: spec.image.clone(),
-        command: command(record),
+        command: match record.args.is_empty() {
+            true => container::command(&spec, own.entrypoint().as_deref(), own.cmd().as_deref()),
+            false => record.args.clone(),
+        },
         created_at: record.created_at,
         state: record.state.clone(),
-        ports: shown_ports(record),
-        labels,
+        ports: shown_ports(record, &own),
+        labels: with_image_labels(&own, &spec.labels),
         image_id: record.image_id.clone(),
-        mounts: mounts(node, &record.id, &spec, &image),
-        networks,
+        mounts: mounts(standalone.node(), &record.id, &spec, image),
+        networks: endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
+        endpoints,
+        network_mode: spec.network_mode,
         ..ContainerSummary::default()
     }
+}
+
+/// Returns the endpoint, which has no address, of a container on the network `host` or `none`.
+fn mode_endpoint(spec: &ContainerSpec) -> Option<ContainerNetworkInfo> {
+    matches!(spec.network_mode.as_str(), "host" | "none").then(|| ContainerNetworkInfo {
+        name: spec.network_mode.clone(),
+        network_id: spec.network_mode.clone(),
+        ..ContainerNetworkInfo::default()
+    })
+}
+
+fn with_image_labels(image: &Config, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let of_image = image.labels().iter().flatten().filter(|(name, _)| !is_ownership_label(name));
+    of_image.chain(own).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Returns whether a label identifies a container's service or stack. Images must not be able to
@@ -120,26 +160,6 @@ fn summary(node: &Node, record: &ContainerRecord) -> ContainerSummary {
 fn is_ownership_label(label: &str) -> bool {
     let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
     families.iter().any(|family| label.starts_with(family))
-}
-
-/// Returns the command that the container ran, or will run if it has not been started.
-fn command(record: &ContainerRecord) -> Vec<String> {
-    if !record.args.is_empty() {
-        return record.args.clone();
-    }
-    let spec = record.config.clone().unwrap_or_default().spec.unwrap_or_default();
-    let image: serde_json::Value = serde_json::from_str(&record.image_config).unwrap_or_default();
-    let list = |name: &str| -> Vec<String> {
-        let values = image["config"][name].as_array().cloned().unwrap_or_default();
-        values.iter().filter_map(|value| value.as_str().map(str::to_owned)).collect()
-    };
-    let mut args = if spec.overrides_command() { spec.command.clone() } else { list("Entrypoint") };
-    match (spec.overrides_args(), spec.overrides_command()) {
-        (true, _) => args.extend(spec.args),
-        (false, true) => {}
-        (false, false) => args.extend(list("Cmd")),
-    }
-    args
 }
 
 /// Returns whether a task appears in container listings. It appears once it is starting, unless it
@@ -185,10 +205,8 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         health: status.health,
         ..ContainerStateInfo::default()
     };
-    let cluster = node.cluster.borrow();
-    let networks =
-        task.networks.iter().filter_map(|allocated| cluster.networks.get(&allocated.network_id));
-    let networks = networks.map(|network| network.name.clone());
+    let mut endpoints = task_endpoints(node, task);
+    endpoints.extend(mode_endpoint(&spec));
     let mounts = mounts(node, &task.id, &spec, &ImageConfiguration::default());
     Some(ContainerSummary {
         id: task.id.clone(),
@@ -201,7 +219,9 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         labels: task::labels(task, spec.labels),
         task_id: task.id.clone(),
         mounts,
-        networks: networks.collect(),
+        networks: endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
+        endpoints,
+        network_mode: spec.network_mode,
         ..ContainerSummary::default()
     })
 }
@@ -227,32 +247,22 @@ pub(super) fn inspect_standalone(
     let node = standalone.node();
     let record = container.record();
     let config = record.config.clone().unwrap_or_default();
-    let attachments = standalone.current_attachments(&record).into_iter();
-    let networks: Vec<ContainerNetworkInfo> = attachments
-        .map(|(wanted, attachment)| match attachment {
-            Some(attachment) => network_info(&attachment),
-            None => ContainerNetworkInfo {
-                name: wanted.network,
-                mac_address: wanted.mac_address,
-                aliases: wanted.aliases,
-                ..ContainerNetworkInfo::default()
-            },
-        })
-        .collect();
-    let first = networks.first().cloned().unwrap_or_default();
-    let spec = config.spec.clone().unwrap_or_default();
     let image = serde_json::from_str(&record.image_config).unwrap_or_default();
+    let summary = summary(standalone, &record, &image);
+    let mut networks = summary.endpoints.clone();
+    networks.retain(|endpoint| !matches!(endpoint.network_id.as_str(), "host" | "none"));
+    let first = networks.first().cloned().unwrap_or_default();
     let checks = node.health_results.get(&container.id);
     InspectContainerResponse {
-        summary: Some(summary(node, &record)),
         image_id: record.image_id.clone(),
-        args: command(&record),
+        args: summary.command.clone(),
         log_path: node.log_path(&container.id).display().to_string(),
         address: strip_prefix_len(&first.address),
         gateway: first.gateway,
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
-        mounts: mounts(node, &container.id, &spec, &image),
+        mounts: summary.mounts.clone(),
+summary: Some(summary),
         config: Some(with_log_driver(node, config)),
         networks,
         image_config: record.image_config.clone(),
@@ -261,52 +271,8 @@ pub(super) fn inspect_standalone(
     }
 }
 
-/// Describes a built-in network (`bridge`, `host` or `none`) and the standalone containers running
-/// on it.
-pub(super) fn node_network(
-    standalone: &StandaloneContainers,
-    name: &str,
-) -> Option<GetNetworkResponse> {
-    let own = standalone.node().fabric.network();
-    let spec = NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() };
-    let mut network = Network { id: name.to_owned(), spec: Some(spec), ..Network::default() };
-    match name {
-        "bridge" => {
-            network.id.clone_from(&own.id);
-            network.subnet = own.subnet.to_string();
-            network.gateway = own.gateway.to_string();
-        }
-        "host" | "none" => {}
-        _ => return None,
-    }
-    let allocated = standalone.all().into_iter().filter(|container| container.is_up()).filter_map(
-        |container| {
-            let record = container.record();
-            let shown = summary(standalone.node(), &record);
-            if !shown.networks.iter().any(|network| network == name) {
-                return None;
-            }
-            let mut attachments = standalone
-                .current_attachments(&record)
-                .into_iter()
-                .filter_map(|(_, attachment)| attachment);
-            let attachment = attachments.find(|attachment| attachment.network.id == own.id);
-            Some(AllocatedAddress {
-                address: attachment
-                    .map(|attachment| attachment.address.to_string())
-                    .unwrap_or_default(),
-                address6: String::new(),
-                holder: format!("container {}", shown.name),
-                id: shown.id,
-                name: shown.name,
-            })
-        },
-    );
-    Some(GetNetworkResponse { allocated: allocated.collect(), network: Some(network) })
-}
-
 /// Strips the prefix length from an address.
-fn strip_prefix_len(address: &str) -> String {
+pub(super) fn strip_prefix_len(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
 }
 
@@ -330,27 +296,7 @@ fn network_info(attachment: &Attachment) -> ContainerNetworkInfo {
     }
 }
 
-pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerResponse {
-    let mut task = task.clone();
-    // A task with an invalid template never had a container, so show its spec unexpanded.
-    let _ = task::expand_templates(node, &mut task);
-    let mut summary = task_summary(node, &task);
-    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
-    let image = image_of(node, &task.id, &spec.image).await;
-    let args = task_command(&spec, image.clone());
-    if let Some(summary) = &mut summary {
-        summary.command.clone_from(&args);
-    }
-    let config = ContainerConfig {
-        name: task::name(&task),
-        spec: Some(ContainerSpec {
-            labels: task::labels(&task, spec.labels.clone()),
-            ..spec.clone()
-        }),
-        ..ContainerConfig::default()
-    };
-    let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
-    let image = image.map(|image| image.config).unwrap_or_default();
+fn task_endpoints(node: &Node, task: &Task) -> Vec<ContainerNetworkInfo> {
     let cluster = node.cluster.borrow();
     let attachment = |allocated: &shoal_proto::v1::NetworkAttachment| {
         let address: ipnet::Ipv4Net = allocated.address.parse().ok()?;
@@ -364,11 +310,34 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
             interface: InterfaceSpec::default(),
         }))
     };
-    let networks: Vec<ContainerNetworkInfo> = task.networks.iter().filter_map(attachment).collect();
+    task.networks.iter().filter_map(attachment).collect()
+}
+
+pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerResponse {
+    let mut task = task.clone();
+    // A task with an invalid template never had a container, so show its spec unexpanded.
+    let _ = task::expand_templates(node, &mut task);
+    let mut summary = task_summary(node, &task);
+    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let image = image_of(node, &task.id, &spec.image).await;
+    if let Some(summary) = &mut summary {
+        add_task_image(summary, &task, image.as_ref());
+    }
+    let config = ContainerConfig {
+        name: task::name(&task),
+        spec: Some(ContainerSpec {
+            labels: task::labels(&task, spec.labels.clone()),
+            ..spec.clone()
+        }),
+        ..ContainerConfig::default()
+    };
+    let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
+    let image = image.map(|image| image.config).unwrap_or_default();
+    let networks = task_endpoints(node, &task);
     let first = networks.first().cloned().unwrap_or_default();
     let checks = node.health_results.get(&task.id);
     InspectContainerResponse {
-        args: if summary.is_some() { args } else { Vec::new() },
+        args: summary.as_ref().map(|summary| summary.command.clone()).unwrap_or_default(),
         summary,
         image_id,
         log_path: node.log_path(&task.id).display().to_string(),
