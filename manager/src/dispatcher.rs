@@ -25,9 +25,10 @@ use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
 use shoal_proto::v1::{
-    AgentMessage, CreateLocalNetworkRequest, CreateLocalNetworkResponse, RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, CheckImagesRequest, CheckImagesResponse, EndSearchRequest, EndSearchResponse,
-    ErrorReason, FindBlobRequest, FindBlobResponse, Hello, ManagerMessage, NodeState,
-    PublishLogsRequest, PublishLogsResponse, Redirect, ReportRemovedImagesRequest,
+    AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,
+    CreateLocalNetworkResponse, EndSearchRequest, EndSearchResponse, ErrorReason, FindBlobRequest,
+    FindBlobResponse, Hello, ManagerMessage, NodeState, PublishLogsRequest, PublishLogsResponse,
+    Redirect, RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, ReportRemovedImagesRequest,
     ReportRemovedImagesResponse, ReportVolumeStepRequest, ReportVolumeStepResponse,
     SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
     manager_message,

@@ -73,7 +73,7 @@ impl From<Status> for ApiError {
             (ErrorReason::NameInUse, "container") => Self::conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{}\". \
                  You have to remove (or rename) that container to be able to reuse that name.",
-                status.detail("id").unwrap_or_default()
+                shoal_proto::docker_id(&status.detail("id").unwrap_or_default())
             )),
             (ErrorReason::NameInUse, "network") => {
                 Self::conflict(format!("network with name {name} already exists"))

@@ -1,9 +1,138 @@
-//! Network endpoints.
+//! Lists, inspects and removes networks.
+//!
+//! The `overlay` driver stands for cluster networks, and the other drivers for local networks of
+//! this node. As in Docker, a worker sees only the cluster networks that it uses.
+
+mod create;
+pub(crate) mod endpoint;
 
 use axum::Router;
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use http::StatusCode;
+use serde_json::{Value, json};
+use shoal_docker::filter::network as filter;
+use shoal_docker::inspect_json;
+use shoal_proto::api::time::system_time;
+use shoal_proto::spec::label::matches_labels;
+use shoal_proto::v1::{
+    ErrorReason, GetNetworkRequest, GetNetworkResponse, ListNetworksRequest, Network,
+    PruneNetworksRequest,
+};
+use shoal_proto::{StatusExt as _, docker_id};
+use tonic::Code;
 
 use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::{Query, filter_values, until_filter};
+use crate::response::Json;
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
+        .route("/networks", get(list))
+        .route("/networks/", get(list))
+        .route("/networks/create", post(create::create))
+        .route("/networks/prune", post(prune))
+        .route("/networks/{id}", get(inspect).delete(remove))
+        .route("/networks/{id}/connect", post(endpoint::connect))
+        .route("/networks/{id}/disconnect", post(endpoint::disconnect))
+}
+
+fn view(mut found: GetNetworkResponse) -> Value {
+    for container in &mut found.allocated {
+        container.id = docker_id(&container.id);
+    }
+    inspect_json::network(&found).to_json()
+}
+
+fn view_without_containers(network: Option<Network>) -> Value {
+    view(GetNetworkResponse { network, allocated: Vec::new() })
+}
+
+async fn list(State(api): State<Api>, query: Query) -> Result<Json<Vec<Value>>> {
+    let filters = query.filters_with(filter::parse)?;
+    let mut networks = api.client.node_networks().await?;
+    // Workers and managers without a leader list what the node knows.
+    if let Ok(of_cluster) = api.client.list(ListNetworksRequest::default()).await {
+        networks.retain(Network::is_local);
+        networks.extend(of_cluster);
+    }
+    networks.retain(|network| filter::matches(&filters, network));
+    if let Some(is_dangling) = filter::dangling(&filters) {
+        networks = api.client.networks_by_use(networks, !is_dangling).await?;
+    }
+    Ok(Json(networks.into_iter().map(Some).map(view_without_containers).collect()))
+}
+
+async fn inspect(
+    State(mut api): State<Api>,
+    Path(name): Path<String>,
+    query: Query,
+) -> Result<Json<Value>> {
+    let in_scope = |network: &Option<Network>| {
+        let scope = network.as_ref().and_then(|one| one.spec.as_ref()).map(|spec| spec.scope());
+        query.get("scope").is_none_or(|wanted| scope == Some(wanted))
+    };
+    let request = GetNetworkRequest { network: name.clone() };
+    match api.client.containers.get_node_network(request.clone()).await {
+        Ok(found) if in_scope(&found.get_ref().network) => {
+            return Ok(Json(view(found.into_inner())));
+        }
+        Err(status) if status.code() != Code::NotFound => return Err(status.into()),
+        _ => {}
+    }
+    match api.client.control.get_network(request).await {
+        Ok(found) if in_scope(&found.get_ref().network) => {
+            Ok(Json(view_without_containers(found.into_inner().network)))
+        }
+        Err(status) if status.reason() != ErrorReason::NotManager => Err(status.into()),
+        _ => Err(ApiError::not_found("network", &name)),
+    }
+}
+
+async fn remove(State(api): State<Api>, Path(name): Path<String>) -> Result<StatusCode> {
+    let network = api.client.inspect_network(&name).await?.network.unwrap_or_default();
+    if network.is_builtin() {
+        let message = format!("{} is a pre-defined network and cannot be removed", network.name());
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+    }
+    match api.client.remove_network(network.id).await {
+        Ok(_) => Ok(StatusCode::NO_CONTENT),
+        Err(status) if status.reason() == ErrorReason::InUse => {
+            Err(ApiError::new(StatusCode::FORBIDDEN, status.message()))
+        }
+        Err(status) => Err(status.into()),
+    }
+}
+
+async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
+    let filters = query.filters(&["until", "label", "label!"])?;
+    let request = PruneNetworksRequest {
+        until: until_filter(&filters)?,
+        labels: filter_values(&filters, "label"),
+        without_labels: filter_values(&filters, "label!"),
+    };
+    let mut removed = match api.client.control.prune_networks(request.clone()).await {
+        Err(status) if status.reason() == ErrorReason::NotManager => Vec::new(),
+        pruned => pruned?.into_inner().names,
+    };
+    let mut networks = api.client.node_networks().await?;
+    networks.retain(|one| one.is_local() && !one.is_builtin() && is_selected(&request, one));
+    for network in networks {
+        match api.client.remove_network(network.id).await {
+            Err(status)
+                if matches!(status.reason(), ErrorReason::InUse | ErrorReason::NotFound) => {}
+            name => removed.push(name?),
+        }
+    }
+    Ok(Json(json!({ "NetworksDeleted": removed })))
+}
+
+fn is_selected(request: &PruneNetworksRequest, network: &Network) -> bool {
+    let created = network.meta.and_then(|meta| meta.created_at).unwrap_or_default();
+    request.until.is_none_or(|until| system_time(&created) < system_time(&until))
+        && network
+            .spec
+            .iter()
+            .all(|spec| matches_labels(&spec.labels, &request.labels, &request.without_labels))
 }

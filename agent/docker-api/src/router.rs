@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode, Uri};
-use shoal_rpc::client::{Client, Transport};
+use shoal_rpc::client::{Client, EXACT_CONTAINER_KEY, Transport};
 use tower::ServiceExt as _;
 
 use crate::Api;
@@ -34,7 +34,9 @@ impl DockerApi {
             .merge(crate::volumes::routes())
             .fallback(unknown_endpoint)
             .method_not_allowed_fallback(unknown_endpoint);
-        Self(router.with_state(Api { client: Client::new(transport) }))
+        Self(router.with_state(Api {
+            client: Client::new(transport.with_metadata(EXACT_CONTAINER_KEY, "1")),
+        }))
     }
 
     /// Serves one request.

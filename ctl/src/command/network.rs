@@ -13,7 +13,7 @@ use shoal_proto::net::mtu::{self, MtuError};
 use shoal_proto::net::{dual_stack, ip_range};
 use shoal_proto::v1::{
     ConnectNetworkRequest, ContainerNetwork, CreateNetworkRequest, DisconnectNetworkRequest,
-    LanSpec, NetworkSpec, PruneNetworksRequest, RemoveNetworkRequest,
+    LanSpec, NetworkSpec, PruneNetworksRequest,
 };
 use tonic::Code;
 
@@ -309,11 +309,11 @@ pub(super) async fn remove_unused(client: &mut Client, only: &PruneFilter) -> an
 async fn rm(client: &mut Client, networks: Vec<String>, force: bool) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     for network in networks {
-        let removed = client.control.remove_network(RemoveNetworkRequest { network }).await;
+        let removed = client.remove_network(network).await;
         if force && removed.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
             continue;
         }
-        outcome.add(removed, |removed| removed.into_inner().name)?;
+        outcome.add(removed, |name| name)?;
     }
     Ok(outcome.code)
 }

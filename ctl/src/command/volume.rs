@@ -9,12 +9,12 @@ mod recover;
 pub(super) mod relocate;
 mod remove;
 
-use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_docker::filter::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+use shoal_docker::filter::volume::{dependents, matches, parse as filter};
+use shoal_docker::filter::{Filter, FilterError, parse_bool};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume};
@@ -137,33 +137,16 @@ impl Prune {
     }
 }
 
-fn filter(text: &str) -> Result<Filter, FilterError> {
-    let filter = Filter::with_pattern(text, &["name", "label", "driver", "dangling"])?;
-    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
-}
-
 fn prune_filter(text: &str) -> Result<Filter, FilterError> {
     let filter = Filter::with_pattern(text, &["name", "label", "label!", "all", "stale"])?;
     if filter.key == "stale" { filter.boolean() } else { Ok(filter) }
-}
-
-fn matches(filters: &[Filter], volume: &Volume) -> bool {
-    passes_filters(filters, |Filter { key, value }| match *key {
-        "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
-        "label" => has_label(&volume.labels, value),
-        "driver" => volume.driver == *value,
-        _ => {
-            parse_bool(value)
-                == Some(volume.used_by.is_empty() && remove::dependents(volume).is_empty())
-        }
-    })
 }
 
 pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create(Create { name, named, label, opt, .. }) => {
             let options = pairs(&opt);
-            let name = name.or(named).unwrap_or_else(generate_name);
+            let name = name.or(named).unwrap_or_default();
             let request = CreateVolumeRequest { name, labels: pairs(&label), options };
             let created = client.volumes.create_volume(request).await?.into_inner();
             output::line(created.name)?;
@@ -184,13 +167,6 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Import(args) => archive::import(client, args).await,
         Command::Cancel { name } => operation::cancel(client, &name).await,
     }
-}
-
-/// Generates a name of 64 hex digits, as Docker does, from the standard library's random hash
-/// seeds.
-fn generate_name() -> String {
-    let digits = |_| format!("{:016x}", RandomState::new().hash_one(0));
-    (0..4).map(digits).collect()
 }
 
 async fn list(client: &mut Client) -> anyhow::Result<Vec<Volume>> {
@@ -247,10 +223,10 @@ pub(super) async fn preview_prune(
 ) -> Result<Vec<Volume>, Status> {
     let request = PruneVolumesRequest { dry_run: true, ..prune_request(args) };
     let selected = client.volumes.prune_volumes(request).await?.into_inner().selected;
-    let is_shown = |volume: &&Volume| !args.force || !remove::dependents(volume).is_empty();
+    let is_shown = |volume: &&Volume| !args.force || !dependents(volume).is_empty();
     let describe = |volume: &Volume| {
         let stale = if volume.stale { ", stale copy" } else { "" };
-        let users = records::used_by(remove::dependents(volume));
+        let users = records::used_by(dependents(volume));
         format!("{} ({}){stale}{users}", volume.name, ByteSize(volume.size))
     };
     confirm::list("Volumes to delete", selected.iter().filter(is_shown).map(describe));
@@ -266,7 +242,7 @@ async fn prune(client: &mut Client, args: &Prune) -> anyhow::Result<ExitCode> {
         print_reclaimed(0)?;
         return Ok(ExitCode::SUCCESS);
     }
-    if selected.iter().any(|volume| !remove::dependents(volume).is_empty()) {
+    if selected.iter().any(|volume| !dependents(volume).is_empty()) {
         confirm::accept("delete volumes that services need", args.force)?;
     } else if !args.force && !confirm("these volumes and their data")? {
         return Ok(ExitCode::SUCCESS);

@@ -1,7 +1,7 @@
 //! Checks that templates written for `docker inspect --format` work on Shoal's views.
 
 use shoal_docker::Value;
-use shoal_docker::inspect_json::{container, image, network, node, node_network, payload, service};
+use shoal_docker::inspect_json::{container, image, network, node, payload, service};
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
     AllocatedAddress, ContainerConfig, ContainerLimits, ContainerMountInfo, ContainerNetworkInfo,
@@ -165,14 +165,18 @@ fn builtin_networks_use_docker_driver_names() {
         ("none", "", "null local "),
     ] {
         let network = Network {
-            spec: Some(NetworkSpec { name: name.to_owned(), ..NetworkSpec::default() }),
+            spec: Some(NetworkSpec {
+                name: name.to_owned(),
+                node_id: "n1".to_owned(),
+                ..NetworkSpec::default()
+            }),
             subnet: subnet.to_owned(),
             gateway: "172.17.0.1".to_owned(),
             ..Network::default()
         };
         let found = GetNetworkResponse { network: Some(network), allocated: Vec::new() };
         let text = "{{.Driver}} {{.Scope}} {{range .IPAM.Config}}{{.Gateway}}{{end}}";
-        let shown = Template::parse(text).unwrap().render(&node_network(&found)).unwrap();
+        let shown = Template::parse(text).unwrap().render(&self::network(&found)).unwrap();
         assert_eq!(shown, expected, "{name}");
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp as Instant;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
+use shoal_docker::text::human_duration;
 pub(crate) use shoal_docker::text::rfc3339;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::{system_time, timestamp};
@@ -19,32 +20,14 @@ pub(crate) fn ago(stamp: Option<&Timestamp>) -> String {
 
 /// Formats the time elapsed since `stamp` as Docker does, for example `5 seconds`.
 pub(crate) fn age(stamp: &Timestamp) -> String {
-    human(SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default())
+    human_duration(SystemTime::now().duration_since(system_time(stamp)).unwrap_or_default())
 }
 
 /// Formats a past or future time, such as `5 seconds ago` or `in 2 months`.
 pub(crate) fn relative(stamp: &Timestamp) -> String {
     match system_time(stamp).duration_since(SystemTime::now()) {
-        Ok(left) => format!("in {}", human(left)).to_lowercase(),
+        Ok(left) => format!("in {}", human_duration(left)).to_lowercase(),
         Err(_) => ago(Some(stamp)).to_lowercase(),
-    }
-}
-
-/// Formats a duration with Docker's rounding, such as `About a minute` or `3 hours`.
-fn human(age: Duration) -> String {
-    let seconds = age.as_secs();
-    match seconds {
-        0 => "Less than a second".to_owned(),
-        1 => "1 second".to_owned(),
-        2..60 => format!("{seconds} seconds"),
-        60..120 => "About a minute".to_owned(),
-        120..3600 => format!("{} minutes", seconds / 60),
-        3600..7200 => "About an hour".to_owned(),
-        7200..172_800 => format!("{} hours", seconds / 3600),
-        172_800..1_209_600 => format!("{} days", seconds / 86_400),
-        1_209_600..5_184_000 => format!("{} weeks", seconds / 604_800),
-        5_184_000..63_072_000 => format!("{} months", seconds / 2_592_000),
-        _ => format!("{} years", seconds / 31_536_000),
     }
 }
 
@@ -150,7 +133,7 @@ mod tests {
         for (seconds, text) in
             [(0, "Less than a second"), (5, "5 seconds"), (61, "About a minute"), (7300, "2 hours")]
         {
-            assert_eq!(human(Duration::from_secs(seconds)), text);
+            assert_eq!(human_duration(Duration::from_secs(seconds)), text);
         }
     }
 

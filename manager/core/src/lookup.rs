@@ -100,7 +100,9 @@ pub fn network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Network>, Loo
     let by_id = by_id.filter(|network| network.node().is_none());
     match by_id.or_else(|| store.network_by_name(name)) {
         Some(network) => Ok(network),
-        None => by_id_prefix("network", name, store.cluster_networks().map(|n| (n.id.to_string(), n))),
+        None => {
+            by_id_prefix("network", name, store.cluster_networks().map(|n| (n.id.to_string(), n)))
+        }
     }
 }
 

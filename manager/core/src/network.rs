@@ -158,7 +158,10 @@ fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
     }
     // These names have a special meaning for `--network`.
     if ["bridge", "default", "host", "none"].contains(&spec.name.as_str()) {
-        return Err(NetworkError::Field { name: spec.name.clone(), rule: FieldError::ReservedName });
+        return Err(NetworkError::Field {
+            name: spec.name.clone(),
+            rule: FieldError::ReservedName,
+        });
     }
     if let Err(rule) = check_fields(spec) {
         return Err(NetworkError::Field { name: spec.name.clone(), rule });

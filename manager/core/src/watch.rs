@@ -54,13 +54,14 @@ impl Subject {
         matches!(self.key, Key::Node(_) | Key::Stack(_) | Key::Service(_) | Key::Payload(_))
     }
 
-    /// Returns the object, unless it was deleted or is a superseded version of a payload.
+    /// Returns the object, unless it was deleted, is a superseded payload or is a local network.
     fn object(self, store: &Store) -> Option<Object> {
         store.object(self.key).filter(|object| match object {
             Object::Payload(payload) => {
                 let newest = store.newest_payload(payload.kind(), &payload.spec.name);
                 newest.is_some_and(|newest| newest.id == payload.id)
             }
+            Object::Network(network) => network.node().is_none(),
             _ => true,
         })
     }
@@ -71,7 +72,7 @@ impl Subject {
         let object = match self.object(store) {
             Some(Object::Node(node)) => Wire::Node(view::node(store, group, &node)),
             Some(Object::Stack(stack)) => Wire::Stack(view::stack_summary(store, &stack)),
-            Some(Object::Network(network)) if network.node().is_none() => Wire::Network((&*network).into()),
+            Some(Object::Network(network)) => Wire::Network((&*network).into()),
             Some(Object::Payload(payload)) if self.kind == WatchKind::Secret => {
                 Wire::Secret(view::payload_summary(store, &payload))
             }

@@ -1,9 +1,12 @@
 //! Parses and evaluates `--filter KEY=VALUE` for list commands.
 
+pub mod ancestor;
 pub mod container;
 mod error;
 pub mod image;
+pub mod network;
 pub mod task;
+pub mod volume;
 
 use regex::bytes::{Regex, RegexBuilder};
 

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod container;
+mod container_summary;
 mod image;
 mod network_volume;
 mod service_container;
@@ -10,8 +11,9 @@ mod service_spec;
 
 pub use cluster::{node, payload, service, task};
 pub use container::container;
+pub use container_summary::container_summary;
 pub use image::{image, image_summary};
-pub use network_volume::{network, node_network, volume};
+pub use network_volume::{network, volume};
 pub use service_spec::service_spec;
 
 use shoal_proto::{ProtoDuration, Timestamp};

@@ -5,6 +5,7 @@
 //! - [`filter`] implements the `--filter` options of Docker's listings.
 //! - [`event`], [`top`] and [`detach_keys`] implement the formats of those features.
 //! - [`history`] lists an image's build steps.
+//! - [`mount`] parses Docker's short notations for mounts.
 //! - [`status`] derives the states that listings display and filters match.
 //!
 //! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on
@@ -15,6 +16,7 @@ pub mod event;
 pub mod filter;
 pub mod history;
 pub mod inspect_json;
+pub mod mount;
 pub mod status;
 mod template_value;
 pub mod text;

@@ -1,6 +1,12 @@
 //! Names and states of containers and tasks, as listings display them and filters match them.
 
-use shoal_proto::v1::{ContainerStatus, Health, Task, TaskState};
+use shoal_proto::Timestamp;
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{
+    ContainerStateInfo, ContainerStatus, ContainerSummary, Health, Task, TaskState,
+};
+
+use crate::text::human_duration;
 
 /// Returns Docker's name for a container status.
 pub fn status_name(status: ContainerStatus) -> &'static str {
@@ -21,6 +27,40 @@ pub fn health_name(health: Health) -> &'static str {
         Health::Starting => "starting",
         Health::Healthy => "healthy",
         Health::Unhealthy => "unhealthy",
+    }
+}
+
+/// Returns whether the container is running, paused or waiting to restart.
+pub fn is_up(container: &ContainerSummary) -> bool {
+    let status = container.state.as_ref().map(|state| state.status()).unwrap_or_default();
+    use ContainerStatus::{Paused, Restarting, Running};
+    matches!(status, Running | Paused | Restarting)
+}
+
+/// Formats a status as Docker does, such as `Up 5 minutes (healthy)`.
+pub fn status_text(state: &ContainerStateInfo, now: &Timestamp) -> String {
+    let age = |stamp: &Timestamp| {
+        human_duration(system_time(now).duration_since(system_time(stamp)).unwrap_or_default())
+    };
+    let since = |stamp: &Option<Timestamp>| {
+        stamp.map(|stamp| format!("{} ago", age(&stamp))).unwrap_or_default()
+    };
+    let up = || state.started_at.as_ref().map(age).unwrap_or_default();
+    match state.status() {
+        ContainerStatus::Created => "Created".to_owned(),
+        ContainerStatus::Running => match state.health() {
+            Health::None => format!("Up {}", up()),
+            Health::Starting => format!("Up {} (health: starting)", up()),
+            known => format!("Up {} ({})", up(), health_name(known)),
+        },
+        ContainerStatus::Paused => format!("Up {} (Paused)", up()),
+        ContainerStatus::Restarting => {
+            format!("Restarting ({}) {}", state.exit_code, since(&state.finished_at))
+        }
+        ContainerStatus::Exited => {
+            format!("Exited ({}) {}", state.exit_code, since(&state.finished_at))
+        }
+        ContainerStatus::Removing => "Removal In Progress".to_owned(),
     }
 }
 

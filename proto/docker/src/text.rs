@@ -1,5 +1,7 @@
 //! Text formats that Docker uses for JSON, numbers, timestamps and port ranges.
 
+use std::time::Duration;
+
 use jiff::Timestamp as Instant;
 use shoal_proto::Timestamp;
 
@@ -47,4 +49,31 @@ pub fn port_range(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (first.parse().ok()?, last.parse().ok()?);
     (0 < first && first <= last).then_some((first, last))
+}
+
+/// Formats a duration with Docker's rounding, such as `About a minute` or `3 hours`.
+pub fn human_duration(age: Duration) -> String {
+    let seconds = age.as_secs();
+    match seconds {
+        0 => "Less than a second".to_owned(),
+        1 => "1 second".to_owned(),
+        2..60 => format!("{seconds} seconds"),
+        60..120 => "About a minute".to_owned(),
+        120..3600 => format!("{} minutes", seconds / 60),
+        3600..7200 => "About an hour".to_owned(),
+        7200..172_800 => format!("{} hours", seconds / 3600),
+        172_800..1_209_600 => format!("{} days", seconds / 86_400),
+        1_209_600..5_184_000 => format!("{} weeks", seconds / 604_800),
+        5_184_000..63_072_000 => format!("{} months", seconds / 2_592_000),
+        _ => format!("{} years", seconds / 31_536_000),
+    }
+}
+
+/// Joins a command as `docker ps` does, with single quotes around arguments that contain spaces.
+pub fn command_line(words: &[String]) -> String {
+    let word = |(index, word): (usize, &String)| match index > 0 && word.contains(' ') {
+        true => format!("'{word}'"),
+        false => word.clone(),
+    };
+    words.iter().enumerate().map(word).collect::<Vec<_>>().join(" ")
 }

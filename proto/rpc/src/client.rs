@@ -5,6 +5,7 @@ mod connection;
 mod error;
 mod failover;
 mod host;
+mod networks;
 mod paging;
 mod ssh;
 mod tls;
@@ -115,6 +116,12 @@ impl Client {
         transport.map(Self::new).ok_or_else(|| {
             Status::failed_precondition("this call cannot be forwarded between nodes")
         })
+    }
+
+    /// Returns an image's configuration as JSON, or `None` if it cannot be inspected.
+    pub async fn image_config(&self, image: String) -> Option<String> {
+        let request = shoal_proto::v1::InspectImageRequest { image };
+        Some(self.images.clone().inspect_image(request).await.ok()?.into_inner().config)
     }
 
     /// Returns the transport, for building clients of other services.

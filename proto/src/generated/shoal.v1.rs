@@ -18473,6 +18473,7 @@ impl ::prost::Name for Volume {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeRequest {
+    /// Volume name. Generated if empty.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]

@@ -1,5 +1,6 @@
 //! Parses Docker's endpoint driver options into interface settings.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::v1::InterfaceSpec;
@@ -35,6 +36,14 @@ pub fn set(interface: &mut InterfaceSpec, option: &str, value: &str) -> Result<(
         SYSCTLS => sysctls(value).map(|sysctls| interface.sysctls.extend(sysctls)),
         _ => Err(InterfaceError::UnknownOption),
     }
+}
+
+/// Returns the endpoint driver options from which [`set`] builds `interface`.
+#[must_use]
+pub fn options(interface: &InterfaceSpec) -> BTreeMap<&'static str, String> {
+    let sysctls = interface.sysctls.iter().map(|(name, value)| format!("{name}={value}"));
+    let options = [(IFNAME, interface.name.clone()), (SYSCTLS, Vec::from_iter(sysctls).join(","))];
+    options.into_iter().filter(|(_, value)| !value.is_empty()).collect()
 }
 
 /// Validates an interface name by the kernel's rules (dev_valid_name).

@@ -12,13 +12,26 @@ impl Network {
         self.spec.as_ref().map_or("", |spec| &spec.name)
     }
 
+    /// Returns whether the network exists on one node only. This includes the built-in networks.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.spec.as_ref().is_some_and(|spec| !spec.node_id.is_empty())
+    }
+
+    /// Returns whether this is one of the networks that every node has.
+    #[must_use]
+    pub fn is_builtin(&self) -> bool {
+        self.is_local() && ["bridge", "host", "none"].contains(&self.name())
+    }
+
     /// Returns the first network with the name or ID `text`, or else the only one whose generated
     /// ID starts with it.
     #[must_use]
     pub fn find<'a>(networks: &'a [Self], text: &str) -> Option<&'a Self> {
         let by_name = networks.iter().find(|network| network.name() == text);
         by_name.or_else(|| networks.iter().find(|network| network.id == text)).or_else(|| {
-            let is_prefix = text.len() >= MIN_PREFIX_LEN && text.starts_with(|c: char| c.is_ascii_digit());
+            let is_prefix =
+                text.len() >= MIN_PREFIX_LEN && text.starts_with(|c: char| c.is_ascii_digit());
             let mut matching = networks.iter().filter(|one| is_prefix && one.id.starts_with(text));
             matching.next().filter(|_| matching.next().is_none())
         })
@@ -42,11 +55,5 @@ impl NetworkSpec {
     #[must_use]
     pub fn scope(&self) -> &'static str {
         if self.node_id.is_empty() { "swarm" } else { "local" }
-    }
-
-    /// Returns whether this is one of the networks that every node has.
-    #[must_use]
-    pub fn is_builtin(&self) -> bool {
-        !self.node_id.is_empty() && ["bridge", "host", "none"].contains(&self.name.as_str())
     }
 }

@@ -70,9 +70,9 @@ fn container(error: &StandaloneError, message: String) -> Status {
         StandaloneError::ImageNotFound { name, .. } => {
             Status::unknown(message).with_object(NotFound, "image", name)
         }
-        StandaloneError::NameInUse { name, id, .. } => {
-            Status::failed_precondition(message).with_object(NameInUse, "container", name).with_detail("id", id)
-        }
+        StandaloneError::NameInUse { name, id, .. } => Status::failed_precondition(message)
+            .with_object(NameInUse, "container", name)
+            .with_detail("id", id),
         StandaloneError::NotRunning(name) => {
             Status::failed_precondition(message).with_object(NotRunning, "container", name)
         }
@@ -165,7 +165,8 @@ mod tests {
             (StandaloneError::Missing(name()).into(), NotFound, "container"),
             (StandaloneError::NotRunning(name()).into(), NotRunning, "container"),
             (
-                StandaloneError::NameInUse { name: name(), id: name(), message: String::new() }.into(),
+                StandaloneError::NameInUse { name: name(), id: name(), message: String::new() }
+                    .into(),
                 NameInUse,
                 "container",
             ),

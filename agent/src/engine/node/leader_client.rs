@@ -6,8 +6,8 @@ use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::{Code, Response, Status};
 use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
 
 /// How long to wait for a leader. Longer than a typical election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,7 +64,8 @@ impl LeaderClient {
         &self,
         request: &SetContainerNetworksRequest,
     ) -> Result<SetContainerNetworksResponse, LeaderError> {
-        self.call(|mut client| async move { client.set_container_networks(request.clone()).await }).await
+        self.call(|mut client| async move { client.set_container_networks(request.clone()).await })
+            .await
     }
 
     /// Sends a request that is safe to repeat, waiting briefly for a leader.
@@ -102,7 +103,9 @@ impl LeaderClient {
                     let message = status.message().to_owned();
                     return Err(match status.code() {
                         Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
-                        Code::FailedPrecondition | Code::AlreadyExists => LeaderError::Conflict(message),
+                        Code::FailedPrecondition | Code::AlreadyExists => {
+                            LeaderError::Conflict(message)
+                        }
                         _ => LeaderError::Failed(message),
                     });
                 }

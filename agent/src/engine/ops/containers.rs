@@ -49,7 +49,7 @@ impl ContainerOps {
             execs: execs::Execs::default(),
             exec_instances: Default::default(),
             commits: commit::CommitLocks::default(),
-network_creation: Default::default(),
+            network_creation: Default::default(),
         }
     }
 

@@ -43,7 +43,15 @@ impl VolumeOps {
         &self,
         request: v1::CreateVolumeRequest,
     ) -> Result<v1::Volume, OpError> {
-        let v1::CreateVolumeRequest { name, labels, options } = request;
+        let v1::CreateVolumeRequest { mut name, labels, options } = request;
+        if name.is_empty() {
+            // Docker generates names of 64 hexadecimal digits.
+            let bits = || {
+                crate::host::identity::random_bits()
+                    .map_err(|error| OpError::Failed(error.to_string()))
+            };
+            name = format!("{:032x}{:032x}", bits()?, bits()?);
+        }
         self.blocking(move |standalone| {
             let node = standalone.node();
             let is_new = node.volumes.find(&name).is_err();

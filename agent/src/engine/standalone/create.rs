@@ -56,7 +56,11 @@ impl StandaloneContainers {
                     config.name,
                     container::short_id(&other.id)
                 );
-                return Err(StandaloneError::NameInUse { name: config.name.clone(), id: other.id.clone(), message });
+                return Err(StandaloneError::NameInUse {
+                    name: config.name.clone(),
+                    id: other.id.clone(),
+                    message,
+                });
             }
         }
         let _creating = CreationGuard::new(self, &id);
@@ -174,7 +178,11 @@ impl StandaloneContainers {
         name::check(name).map_err(StandaloneError::Invalid)?;
         if let Some(other) = self.all().iter().find(|one| one.name() == name) {
             let message = format!("the name {name:?} is taken");
-            return Err(StandaloneError::NameInUse { name: name.to_owned(), id: other.id.clone(), message });
+            return Err(StandaloneError::NameInUse {
+                name: name.to_owned(),
+                id: other.id.clone(),
+                message,
+            });
         }
         let old = container.name();
         self.change(container, |record| {

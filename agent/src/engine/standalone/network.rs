@@ -291,10 +291,19 @@ pub(crate) fn unpublished_ports<'a>(
 
 /// Returns the ports to show in listings: the published ones and, while the container is attached,
 /// the exposed ones.
-pub(crate) fn shown_ports(record: &ContainerRecord, image: &oci_spec::image::Config) -> Vec<PortSpec> {
+pub(crate) fn shown_ports(
+    record: &ContainerRecord,
+    image: &oci_spec::image::Config,
+) -> Vec<PortSpec> {
     let mut ports = record.ports.clone();
-    if let Some(config) = record.config.as_ref().filter(|config| record.attached && is_attached(config)) {
-        ports.extend(unpublished_ports(image.exposed_ports().iter().flatten(), &config.exposed, &ports));
+    if let Some(config) =
+        record.config.as_ref().filter(|config| record.attached && is_attached(config))
+    {
+        ports.extend(unpublished_ports(
+            image.exposed_ports().iter().flatten(),
+            &config.exposed,
+            &ports,
+        ));
     }
     ports
 }

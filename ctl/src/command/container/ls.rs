@@ -1,19 +1,17 @@
 //! Implements `ctl ps`, which lists containers.
 
-mod ancestor;
-
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use clap::Args;
-use shoal_docker::filter::{Filter, container as filter};
+use shoal_docker::filter::{Filter, ancestor, container as filter};
 use shoal_docker::object;
-use shoal_docker::status::{health_name, status_name};
+use shoal_docker::status::{is_up, status_name, status_text};
+use shoal_docker::text::command_line;
 use shoal_proto::ByteSize;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::image_name;
-use shoal_proto::v1::{
-    ContainerMountInfo, ContainerStateInfo, ContainerStatus, ContainerSummary, GetNetworkRequest,
-    Health, ListContainersRequest,
-};
+use shoal_proto::v1::{ContainerMountInfo, ContainerSummary, ListContainersRequest};
 
 use super::port;
 use crate::client::Client;
@@ -56,57 +54,25 @@ pub(crate) struct List {
     filter: Vec<Filter>,
 }
 
-fn is_up(container: &ContainerSummary) -> bool {
-    let status = container.state.as_ref().map(|state| state.status()).unwrap_or_default();
-    use ContainerStatus::{Paused, Restarting, Running};
-    matches!(status, Running | Paused | Restarting)
-}
-
-/// Formats a status as Docker does, such as `Up 5 minutes (healthy)`.
-fn status(state: &ContainerStateInfo) -> String {
-    let since = |stamp: &Option<shoal_proto::Timestamp>| time::ago(stamp.as_ref());
-    let up = || state.started_at.as_ref().map(time::age).unwrap_or_default();
-    match state.status() {
-        ContainerStatus::Created => "Created".to_owned(),
-        ContainerStatus::Running => match state.health() {
-            Health::None => format!("Up {}", up()),
-            Health::Starting => format!("Up {} (health: starting)", up()),
-            known => format!("Up {} ({})", up(), health_name(known)),
-        },
-        ContainerStatus::Paused => format!("Up {} (Paused)", up()),
-        ContainerStatus::Restarting => {
-            format!("Restarting ({}) {}", state.exit_code, since(&state.finished_at))
-        }
-        ContainerStatus::Exited => {
-            format!("Exited ({}) {}", state.exit_code, since(&state.finished_at))
-        }
-        ContainerStatus::Removing => "Removal In Progress".to_owned(),
-    }
-}
-
 /// Formats a command as Docker does: single-quotes arguments with spaces, then quotes the result as
 /// a Go string.
 fn command(words: &[String], whole: bool) -> String {
-    let word = |(index, word): (usize, &String)| match index > 0 && word.contains(' ') {
-        true => format!("'{word}'"),
-        false => word.clone(),
-    };
-    let line = words.iter().enumerate().map(word).collect::<Vec<_>>().join(" ");
+    let line = command_line(words);
     quoted(&if whole { line } else { output::truncate(&line, MAX_COMMAND_WIDTH) })
 }
 
 pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitCode> {
     let last = if args.latest { Some(1) } else { args.last };
     let last = last.and_then(|last| usize::try_from(last).ok()).filter(|last| *last > 0);
-    let mut filters = args.filter;
+    let filters = args.filter;
     let all = args.all || last.is_some() || filter::implies_all(&filters);
     // Computing sizes is slow, so do it only if they are displayed.
     let sizes = args.size || args.ids.listing.format.has_field("Size");
     // List all containers, because `before` and `since` may name a stopped container.
     let request = ListContainersRequest { all: true, sizes, ..Default::default() };
     let mut shown = client.containers.list_containers(request).await?.into_inner().containers;
-    resolve_network_filters(client, &mut filters, &shown).await;
-    let built = ancestor::find_descendants(client, &filters, &shown).await;
+    let built =
+        ancestor::find_descendants(&filters, &shown, |image| client.image_config(image)).await;
     filter::retain_matching(&filters, &built, &mut shown)?;
     shown.retain(|container| all || is_up(container));
     shown.truncate(last.unwrap_or(usize::MAX));
@@ -115,26 +81,6 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<ExitC
     let rows: Vec<Row> = shown.iter().map(|container| row(container, args.no_trunc)).collect();
     args.ids.print(table, &rows, &shown)?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Resolves ID prefixes in `network=` filters to names, which is how containers report their
-/// networks.
-async fn resolve_network_filters(
-    client: &mut Client,
-    filters: &mut [Filter],
-    shown: &[ContainerSummary],
-) {
-    for Filter { value, .. } in filters.iter_mut().filter(|filter| filter.key == "network") {
-        if shown.iter().any(|one| one.networks.contains(value)) {
-            continue;
-        }
-        let request = GetNetworkRequest { network: value.clone() };
-        let found = client.control.get_network(request).await.ok();
-        // An unknown network matches no containers.
-        if let Some(spec) = found.and_then(|found| found.into_inner().network?.spec) {
-            *value = spec.name;
-        }
-    }
 }
 
 pub(in crate::command) const TABLE: Table<'_> = Table {
@@ -192,7 +138,7 @@ pub(in crate::command) fn row(container: &ContainerSummary, whole: bool) -> Row 
         "Command": command(&container.command, whole),
         "RunningFor": time::ago(container.created_at.as_ref()),
         "CreatedAt": time::format_go(container.created_at.as_ref()),
-        "Status": status(&state),
+        "Status": status_text(&state, &timestamp(SystemTime::now())),
         "State": status_name(state.status()),
         "Ports": port::show(&container.ports),
         "Names": &container.name,

@@ -2,71 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_proto::spec::tmpfs;
+use shoal_docker::mount as syntax;
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{Mount, MountType};
 
 use crate::cli::bool_flag;
 
-/// Parses `[SOURCE:]TARGET[:OPTIONS]`. A source with a slash is a host path; otherwise it is a
-/// volume name.
+/// Parses a `-v` value, whose host path may be relative.
 pub(super) fn volume(text: &str) -> Result<Mount, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    let (source, target, options) = match parts[..] {
-        [target] => ("", target, ""),
-        [source, target] if target.starts_with('/') => (source, target, ""),
-        [target, options] => ("", target, options),
-        [source, target, options] => (source, target, options),
-        _ => return Err(format!("{text:?} is not of the form [SOURCE:]TARGET[:OPTIONS]")),
+    let mount = syntax::volume(text).map_err(|error| error.to_string())?;
+    let source = match mount.r#type() {
+        MountType::Bind => absolute(&mount.source)?,
+        _ => name(&mount.source)?,
     };
-    if !target.starts_with('/') {
-        return Err(format!("mount target {target:?} must be an absolute path"));
-    }
-    let is_path = source.contains('/') || source == "." || source == "..";
-    let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
-    if is_path {
-        mount.set_type(MountType::Bind);
-        mount.source = absolute(source)?;
-        mount.create_host_path = true;
-    } else {
-        mount.set_type(MountType::Volume);
-        mount.source = name(source)?;
-    }
-    check_exclusive_options(options)?;
-    for option in options.split(',').filter(|option| !option.is_empty()) {
-        match option {
-            "ro" => mount.read_only = true,
-            "rw" => mount.read_only = false,
-            "nocopy" if !is_path => mount.no_copy = true,
-            // Ignore SELinux labels and macOS consistency modes, as Docker does on hosts without
-            // them.
-            "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" if is_path => {
-                mount.propagation = option.to_owned();
-            }
-            other => return Err(format!("mount option {other:?} is unknown")),
-        }
-    }
-    Ok(mount)
-}
-
-/// Rejects mutually exclusive mount options, as Docker does.
-fn check_exclusive_options(options: &str) -> Result<(), String> {
-    const KINDS: [&[&str]; 4] = [
-        &["ro", "rw"],
-        &["z", "Z"],
-        &["cached", "delegated", "consistent"],
-        &["private", "rprivate", "shared", "rshared", "slave", "rslave"],
-    ];
-    for kind in KINDS {
-        if options.split(',').filter(|option| kind.contains(option)).count() > 1 {
-            return Err(format!(
-                "conflicting options {options:?}: specify only one of {}",
-                kind.join(", ")
-            ));
-        }
-    }
-    Ok(())
+    Ok(Mount { source, ..mount })
 }
 
 fn absolute(path: &str) -> Result<String, String> {
@@ -233,16 +182,7 @@ fn check_type(fields: &[String], kind: MountType) -> Result<(), String> {
 /// Parses a `--tmpfs` value: `TARGET[:OPTIONS]`.
 pub(super) fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    if !target.starts_with('/') {
-        return Err(format!("mount target {target:?} must be an absolute path"));
-    }
-    let mut mount = Mount { target: target.to_owned(), ..Mount::default() };
-    mount.set_type(MountType::Tmpfs);
-    check_exclusive_options(options)?;
-    for option in options.split(',').filter(|option| !option.is_empty()) {
-        tmpfs::set(&mut mount, option).map_err(|error| error.to_string())?;
-    }
-    Ok(mount)
+    syntax::tmpfs(target, options).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -4,9 +4,8 @@ use clap::ValueEnum;
 use prost::{Message, Name};
 use shoal_docker::{Value, inspect_json};
 use shoal_proto::v1::{
-    GetConfigRequest, GetNetworkRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest,
-    InspectContainerRequest, InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary,
-    Task, VolumeRequest,
+    GetConfigRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest, InspectContainerRequest,
+    InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary, Task, VolumeRequest,
 };
 use tonic::{Code, Status};
 
@@ -108,15 +107,8 @@ pub(super) async fn by_kind(
             let image = client.images.inspect_image(request).await?.into_inner();
             found(inspect_json::image(&image), &image)
         }
-        // The built-in networks are local to the node.
-        Kind::Network if ["bridge", "host", "none"].contains(&name.as_str()) => {
-            let request = GetNetworkRequest { network: name };
-            let network = client.containers.get_node_network(request).await?.into_inner();
-            found(inspect_json::node_network(&network), &network)
-        }
         Kind::Network => {
-            let request = GetNetworkRequest { network: name };
-            let network = client.control.get_network(request).await?.into_inner();
+            let network = client.inspect_network(&name).await?;
             found(inspect_json::network(&network), &network)
         }
         Kind::Volume => {

@@ -1,10 +1,9 @@
 //! Implements `ctl network ls`.
 
 use clap::Args;
-use shoal_docker::filter::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+use shoal_docker::filter::{Filter, network as filter};
 use shoal_docker::object;
-use shoal_proto::v1::{GetNetworkRequest, ListNetworksRequest, Network};
-use tonic::{Code, Status};
+use shoal_proto::v1::{ListNetworksRequest, Network};
 
 use crate::client::Client;
 use crate::command::ListArgs;
@@ -22,60 +21,22 @@ pub(crate) struct Ls {
     #[arg(long)]
     no_trunc: bool,
     /// Filter output: name=PATTERN, id=…, label=…[=…], dangling=true|false (unused),
-    /// driver=NAME, scope=swarm, type=custom
-    #[arg(short, long, value_name = "FILTER", value_parser = filter)]
+    /// driver=NAME, scope=swarm|local, type=custom
+    #[arg(short, long, value_name = "FILTER", value_parser = filter::parse)]
     filter: Vec<Filter>,
 }
 
-const KEYS: [&str; 7] = ["name", "id", "label", "dangling", "driver", "scope", "type"];
-
-fn filter(text: &str) -> Result<Filter, FilterError> {
-    let filter = Filter::with_pattern(text, &KEYS)?;
-    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
-}
-
-fn matches(filters: &[Filter], network: &Network) -> bool {
-    let spec = network.spec.clone().unwrap_or_default();
-    passes_filters(filters, |Filter { key, value }| match *key {
-        "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(spec.name.as_bytes())),
-        "id" => network.id.starts_with(value.as_str()),
-        "label" => has_label(&spec.labels, value),
-        // The drivers bridge and overlay create the same kind of network.
-        "driver" => value == spec.driver() || (value == "bridge" && spec.lan.is_none()),
-        "scope" => value == "swarm",
-        // Evaluated separately, because it needs each network's endpoints.
-        "dangling" => true,
-        _ => value == "custom",
-    })
-}
-
-/// Retains the unused networks if `is_dangling` is set, otherwise those in use.
-async fn keep_dangling(
-    client: &mut Client,
-    networks: &mut Vec<Network>,
-    is_dangling: bool,
-) -> Result<(), Status> {
-    let mut kept = Vec::new();
-    for network in std::mem::take(networks) {
-        let request = GetNetworkRequest { network: network.id.clone() };
-        let found = match client.control.get_network(request).await {
-            // The network was removed concurrently.
-            Err(status) if status.code() == Code::NotFound => continue,
-            found => found?.into_inner(),
-        };
-        if found.allocated.is_empty() == is_dangling {
-            kept.push(network);
-        }
-    }
-    *networks = kept;
-    Ok(())
-}
-
 pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
+    let mut filters = args.filter.clone();
+    // With `ctl network create`, the drivers bridge and overlay create the same kind of network.
+    if filters.iter().any(|filter| filter.key == "driver" && filter.value == "bridge") {
+        filters.push(Filter { key: "driver", value: "overlay".to_owned() });
+    }
     let mut networks = client.list(ListNetworksRequest::default()).await?;
-    networks.retain(|network| matches(&args.filter, network));
-    if let Some(filter) = args.filter.iter().find(|filter| filter.key == "dangling") {
-        keep_dangling(client, &mut networks, parse_bool(&filter.value) == Some(true)).await?;
+    networks.extend(client.node_networks().await?.into_iter().filter(Network::is_local));
+    networks.retain(|network| !network.is_builtin() && filter::matches(&filters, network));
+    if let Some(is_dangling) = filter::dangling(&filters) {
+        networks = client.networks_by_use(networks, !is_dangling).await?;
     }
     networks
         .sort_by_cached_key(|network| network.spec.as_ref().map(|spec| natural_key(&spec.name)));
@@ -85,7 +46,7 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
     if has_ipv6 {
         shown.insert(3, "Subnet6");
     }
-    if networks.iter().flat_map(|network| &network.spec).any(|spec| spec.lan.is_some()) {
+    if networks.iter().flat_map(|network| &network.spec).any(|spec| spec.driver() != "overlay") {
         shown.insert(2, "Driver");
     }
     let rows: Vec<Row> = networks.iter().map(|network| row(network, args.no_trunc)).collect();
@@ -116,7 +77,7 @@ fn row(network: &Network, no_trunc: bool) -> Row {
         "Subnet6": &network.subnet6,
         "Way": if spec.internal { "internal" } else { "" },
         "Driver": spec.driver(),
-        "Scope": "swarm",
+        "Scope": spec.scope(),
         "IPv6": spec.enable_ipv6.to_string(),
         "Internal": spec.internal.to_string(),
         "CreatedAt": time::format_go(meta.created_at.as_ref()),
@@ -124,35 +85,4 @@ fn row(network: &Network, no_trunc: bool) -> Row {
         "Label": label(&spec.labels),
     };
     Row::new(&network.id, fields)
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_proto::v1::NetworkSpec;
-
-    use super::*;
-
-    #[test]
-    fn filters_match_names_ids_and_labels() {
-        let spec = NetworkSpec {
-            name: "shop_back".to_owned(),
-            labels: [("team".to_owned(), "a".to_owned())].into(),
-            ..NetworkSpec::default()
-        };
-        let network = Network { id: "abc".to_owned(), spec: Some(spec), ..Network::default() };
-        let shows = |text: &str| matches(&[filter(text).unwrap()], &network);
-        for text in
-            ["name=back", "name=^shop_", "id=ab", "label=team=a", "driver=bridge", "type=custom"]
-        {
-            assert!(shows(text), "{text}");
-        }
-        for text in
-            ["name=^back", "id=b", "label=team=b", "driver=host", "scope=local", "type=builtin"]
-        {
-            assert!(!shows(text), "{text}");
-        }
-        for wrong in ["name=(", "dangling=perhaps", "size=1", "name"] {
-            assert!(filter(wrong).is_err(), "{wrong}");
-        }
-    }
 }

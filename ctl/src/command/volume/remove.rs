@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::bail;
+use shoal_docker::filter::volume::dependents;
 use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume, VolumeRequest};
 use tonic::{Code, Status};
 
@@ -22,11 +23,6 @@ pub(super) async fn run(
         outcome.add(remove(client, &name, force).await, |()| name.clone())?;
     }
     Ok(outcome.code)
-}
-
-/// Returns the services that could not start without this copy of a volume.
-pub(super) fn dependents(volume: &Volume) -> &[String] {
-    if volume.stale { &[] } else { &volume.services }
 }
 
 /// Warns and returns `true` if `volume` is a stale copy whose current copy may be lost.

@@ -118,7 +118,8 @@ impl<'a> SubnetCandidates<'a> {
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
         let routed = RouteSet::from_nodes(self.store.nodes());
         pools.next()?.chain(pools.flatten().take(1)).find(|range| {
-            !routed.overlaps(*range) && overlapping_local(self.store, self.spec, (*range).into()).is_none()
+            !routed.overlaps(*range)
+                && overlapping_local(self.store, self.spec, (*range).into()).is_none()
         })
     }
 
@@ -130,10 +131,12 @@ impl<'a> SubnetCandidates<'a> {
         };
         let first_outside = |routed: &RouteSet| {
             POOLS.into_iter().flat_map(descending).find(|range| {
-                !routed.overlaps(*range) && overlap(self.store, self.spec, (*range).into()).is_none()
+                !routed.overlaps(*range)
+                    && overlap(self.store, self.spec, (*range).into()).is_none()
             })
         };
-        first_outside(&RouteSet::from_nodes(self.store.nodes())).or_else(|| first_outside(&self.manager_routes))
+        first_outside(&RouteSet::from_nodes(self.store.nodes()))
+            .or_else(|| first_outside(&self.manager_routes))
     }
 
     /// Returns the subnet that overlaps routes on the fewest nodes. This fallback keeps one host's
@@ -187,7 +190,9 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let (node, route) = routes(store, spec, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
-    overlapping_local(store, spec, subnet).or_else(|| overlapping_network(store, spec, subnet)).or_else(route)
+    overlapping_local(store, spec, subnet)
+        .or_else(|| overlapping_network(store, spec, subnet))
+        .or_else(route)
 }
 
 fn overlaps(one: &IpNet, other: &IpNet) -> bool {
@@ -205,15 +210,24 @@ pub(super) fn overlapping_network(
 
 /// Describes a local network that overlaps `subnet` on a node that `spec` extends to, if any. Like
 /// host routes, these subnets are chosen by untrusted nodes.
-pub(super) fn overlapping_local(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Option<String> {
+pub(super) fn overlapping_local(
+    store: &Store,
+    spec: &NetworkSpec,
+    subnet: IpNet,
+) -> Option<String> {
     match spec.node_id.parse() {
         Ok(node) => first_overlap(store.local_networks(node), subnet),
-        Err(_) => first_overlap(store.networks().filter(|one| !one.spec.node_id.is_empty()), subnet),
+        Err(_) => {
+            first_overlap(store.networks().filter(|one| !one.spec.node_id.is_empty()), subnet)
+        }
     }
     .map(|network| format!("the local {network}"))
 }
 
-fn first_overlap<'a>(others: impl Iterator<Item = &'a Arc<Network>>, subnet: IpNet) -> Option<String> {
+fn first_overlap<'a>(
+    others: impl Iterator<Item = &'a Arc<Network>>,
+    subnet: IpNet,
+) -> Option<String> {
     for other in others {
         let mut ranges = other.subnet.into_iter().chain(other.subnet6.map(IpNet::V6));
         if let Some(taken) = ranges.find(|range| overlaps(range, &subnet)) {
@@ -225,7 +239,11 @@ fn first_overlap<'a>(others: impl Iterator<Item = &'a Arc<Network>>, subnet: IpN
 
 /// Returns the network's nodes with a host route that overlaps `subnet`, each with its first such
 /// route.
-fn routes<'a>(store: &'a Store, spec: &NetworkSpec, subnet: IpNet) -> impl Iterator<Item = (&'a Arc<Node>, IpNet)> {
+fn routes<'a>(
+    store: &'a Store,
+    spec: &NetworkSpec,
+    subnet: IpNet,
+) -> impl Iterator<Item = (&'a Arc<Node>, IpNet)> {
     let only: Option<NodeId> = spec.node_id.parse().ok();
     store.nodes().filter(move |node| only.is_none_or(|id| id == node.id)).filter_map(move |node| {
         let route = host_routes::routes(node).find(|route| overlaps(route, &subnet));

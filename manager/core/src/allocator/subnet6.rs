@@ -30,11 +30,14 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     let free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
         allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
-            !routed.overlaps(*one) && overlapping_network(store, spec, (*one).into()).is_none() && !(avoid_local && overlapping_local(store, spec, (*one).into()).is_some())
+            !routed.overlaps(*one)
+                && overlapping_network(store, spec, (*one).into()).is_none()
+                && !(avoid_local && overlapping_local(store, spec, (*one).into()).is_some())
         })
     };
     // A worker whose routes or local networks cover the whole pool must not block allocation.
-    match free(RouteSet::from_nodes(store.nodes()), true).or_else(|| free(RouteSet::from_managers(store), !spec.node_id.is_empty()))
+    match free(RouteSet::from_nodes(store.nodes()), true)
+        .or_else(|| free(RouteSet::from_managers(store), !spec.node_id.is_empty()))
     {
         Some(free) => Ok(Some(free)),
         None => Err(SubnetError::ExhaustedIpv6 { pool }),

@@ -274,7 +274,10 @@ impl<'a> Update<'a> {
         }
         // A node knows its local networks even while they have no containers.
         let node = self.store.network(id).and_then(|network| network.node());
-        self.set_holder(key, node.map(|node| Holder { node, networks: [id].into(), service: None }));
+        self.set_holder(
+            key,
+            node.map(|node| Holder { node, networks: [id].into(), service: None }),
+        );
         let change = self.store.network(id).map(|network| Change::Network((&**network).into()));
         self.publish(key, change, topics(is_published, [id]).into());
     }

@@ -129,4 +129,3 @@ fn next_to_remove<'a>(services: &[&'a Arc<Service>]) -> impl Iterator<Item = &'a
         .copied()
         .filter(move |service| is_cycle || !needed.contains(service.spec.name.as_str()))
 }
-

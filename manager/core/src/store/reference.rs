@@ -14,7 +14,9 @@ pub(crate) fn for_object(object: &Object) -> Vec<Key> {
         | Object::Node(_)
         | Object::Stack(_)
         | Object::Volume(_) => Vec::new(),
-        Object::Network(network) => network.stack.map(Key::Stack).into_iter().chain(network.node().map(Key::Node)).collect(),
+        Object::Network(network) => {
+            network.stack.map(Key::Stack).into_iter().chain(network.node().map(Key::Node)).collect()
+        }
         Object::Payload(payload) => payload.stack.map(Key::Stack).into_iter().collect(),
         Object::Alert(_) | Object::Notifier(_) => Vec::new(),
         Object::Service(service) => {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::Timestamp;
+use regex::bytes::Regex;
 use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
+use shoal_proto::{Timestamp, native_id};
 
 use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
 use crate::status::{health_name, status_name};
@@ -66,7 +67,8 @@ pub fn retain_matching(
     for Filter { key, value } in filters {
         if ["before", "since"].contains(key) {
             let called = containers.iter().find(|one| one.name == *value);
-            let found = called.or_else(|| containers.iter().find(|one| one.id.starts_with(value)));
+            let found = called
+                .or_else(|| containers.iter().find(|one| one.id.starts_with(native_id(value))));
             let found = found.ok_or_else(|| FilterError::NotFound {
                 key,
                 kind: "container",
@@ -76,8 +78,11 @@ pub fn retain_matching(
         }
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).map(|(_, at)| *at);
-    containers
-        .retain(|one| passes_filters(filters, |filter| matches(one, filter, built, &time_of)));
+    let names = filters.iter().filter(|filter| filter.key == "name");
+    let names: Vec<Regex> = names.map(|filter| pattern(&filter.value)).collect::<Result<_, _>>()?;
+    containers.retain(|one| {
+        passes_filters(filters, |filter| matches(one, filter, built, &names, &time_of))
+    });
     Ok(())
 }
 
@@ -89,6 +94,7 @@ fn matches(
     one: &ContainerSummary,
     Filter { key, value }: &Filter,
     built: &Built,
+    names: &[Regex],
     time_of: &impl Fn(&str) -> Option<(i64, i32)>,
 ) -> bool {
     let state = one.state.clone().unwrap_or_default();
@@ -102,11 +108,11 @@ fn matches(
     };
     match *key {
         // Docker's container names start with a slash, and patterns may rely on it.
-        "name" => pattern(value).is_ok_and(|pattern| {
+        "name" => names.iter().any(|pattern| {
             pattern.is_match(one.name.as_bytes())
                 || pattern.is_match(format!("/{}", one.name).as_bytes())
         }),
-        "id" => one.id.starts_with(value.as_str()),
+        "id" => one.id.starts_with(native_id(value)),
         "status" => status_name(state.status()) == value,
         "label" => has_label(&one.labels, value),
         "ancestor" => {
@@ -121,7 +127,13 @@ fn matches(
             .mounts
             .iter()
             .any(|mount| [&mount.name, &mount.source, &mount.target].contains(&value)),
-        "network" => one.networks.contains(value),
+        "network" => {
+            one.networks.contains(value)
+                || one
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.network_id.starts_with(value.as_str()))
+        }
         "publish" => one.ports.iter().any(|port| has_port(port, port.published_ports())),
         "expose" => one.ports.iter().any(|port| has_port(port, port.target_ports())),
         "before" => time_of(value).is_some_and(|time| created < time),

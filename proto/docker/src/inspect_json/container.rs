@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use serde_json::Value as Json;
 use shoal_proto::v1::{
     ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRestart,
-    ContainerRestartPolicy, ContainerSpec, ContainerStateInfo, ContainerStatus, Health,
-    HealthCheck, HealthResult, InspectContainerResponse, MountType, PortSpec,
+    ContainerRestartPolicy, ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary,
+    Health, HealthCheck, HealthResult, InspectContainerResponse, MountType, PortSpec,
 };
 
 use super::{nanoseconds, time};
+use crate::status::status_name;
 use crate::{Value, object};
 
 /// Converts a container to Docker's `types.ContainerJSON`.
@@ -35,26 +36,20 @@ pub fn container(found: &InspectContainerResponse) -> Value {
         "RestartCount": state.restart_count,
         "Driver": "overlay2",
         "Platform": "linux",
+        "GraphDriver": object! { "Name": "overlay2", "Data": Value::NIL },
+        "ExecIDs": Value::list_or_null(Vec::<String>::new()),
         "HostConfig": host_config(&config, &spec),
         "SizeRw": size(summary.size_rw),
         "SizeRootFs": size(summary.size_root_fs),
         "Mounts": found.mounts.iter().map(|mount| self::mount(mount, &spec)).collect::<Vec<_>>(),
-        "Config": self::config(&summary.id, &config, &spec, &image["config"]),
+        "Config": self::config(&summary, &config, &spec, &image["config"]),
         "NetworkSettings": network_settings(found, &summary.ports, state.pid),
     }
 }
 
 fn state(state: &ContainerStateInfo, found: &InspectContainerResponse) -> Value {
-    use ContainerStatus::{Created, Exited, Paused, Removing, Restarting, Running};
+    use ContainerStatus::{Paused, Restarting, Running};
     let status = state.status();
-    let word = match status {
-        Created => "created",
-        Running => "running",
-        Paused => "paused",
-        Restarting => "restarting",
-        Removing => "removing",
-        Exited => "exited",
-    };
     let health = match state.health() {
         Health::None => Value::OMITTED,
         health => object! {
@@ -64,7 +59,7 @@ fn state(state: &ContainerStateInfo, found: &InspectContainerResponse) -> Value 
         },
     };
     object! {
-        "Status": word,
+        "Status": status_name(status),
         "Running": matches!(status, Running | Paused | Restarting),
         "Paused": status == Paused,
         "Restarting": status == Restarting,
@@ -88,7 +83,12 @@ fn health_result(result: &HealthResult) -> Value {
     }
 }
 
-fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json) -> Value {
+fn config(
+    summary: &ContainerSummary,
+    config: &ContainerConfig,
+    spec: &ContainerSpec,
+    image: &Json,
+) -> Value {
     let list = |name: &str| -> Vec<String> {
         let values = image[name].as_array().into_iter().flatten();
         values.filter_map(|value| value.as_str().map(str::to_owned)).collect()
@@ -106,7 +106,12 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
         (false, true) => Vec::new(),
         (false, false) => list("Cmd"),
     };
-    let listened = config.ports.iter().chain(&config.exposed).flat_map(PortSpec::individual_ports);
+    let listened = config
+        .ports
+        .iter()
+        .chain(&config.exposed)
+        .chain(&summary.ports)
+        .flat_map(PortSpec::individual_ports);
     let published = listened.map(|port| format!("{}/{}", port.target_port, port.protocol()));
     let exposed: BTreeMap<String, Value> =
         keys("ExposedPorts").chain(published).map(|port| (port, nothing())).collect();
@@ -119,7 +124,7 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
         .map(|target| (target, nothing()))
         .collect();
     let hostname = match spec.hostname.as_str() {
-        "" => id.chars().take(12).collect(),
+        "" => summary.id.chars().take(12).collect(),
         own => own.to_owned(),
     };
     let mut labels: BTreeMap<String, String> = image["Labels"]
@@ -128,6 +133,8 @@ fn config(id: &str, config: &ContainerConfig, spec: &ContainerSpec, image: &Json
         .flatten()
         .map(|(name, value)| (name.clone(), value.as_str().unwrap_or_default().to_owned()))
         .collect();
+    // Viewers get the labels and ports of the image only from the summary.
+    labels.extend(summary.labels.clone());
     labels.extend(spec.labels.clone());
     object! {
         "Hostname": hostname,
@@ -320,7 +327,7 @@ fn ports(ports: &[PortSpec]) -> Value {
     Value::Map(found.into_iter().map(|(port, at)| (port, Value::list_or_null(at))).collect())
 }
 
-fn mount(mount: &ContainerMountInfo, spec: &ContainerSpec) -> Value {
+pub(super) fn mount(mount: &ContainerMountInfo, spec: &ContainerSpec) -> Value {
     let wanted = spec.mounts.iter().find(|wanted| wanted.target == mount.target);
     let driver = if mount.r#type == "volume" { "local" } else { "" };
     let propagation = match wanted.map(|wanted| wanted.propagation.as_str()) {
@@ -344,7 +351,10 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     let first = found.networks.first().cloned().unwrap_or_default();
     let (_, length) = split(&first.address);
     let (_, length6) = split(&first.address6);
-    let networks = found.networks.iter().map(|network| (network.name.clone(), endpoint(network)));
+    // Only the summary lists the networks `host` and `none`.
+    let listed = found.summary.iter().flat_map(|summary| &summary.endpoints);
+    let networks =
+        listed.chain(&found.networks).map(|network| (network.name.clone(), endpoint(network)));
     object! {
         "Ports": ports(published),
         // A path usable with `nsenter --net=…`.
@@ -360,7 +370,7 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     }
 }
 
-fn endpoint(network: &ContainerNetworkInfo) -> Value {
+pub(super) fn endpoint(network: &ContainerNetworkInfo) -> Value {
     let (address, length) = split(&network.address);
     let (address6, length6) = split(&network.address6);
     object! {

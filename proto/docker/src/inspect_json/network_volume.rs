@@ -2,28 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use shoal_proto::v1::{GetNetworkResponse, NetworkSpec, Volume};
+use shoal_proto::v1::{GetNetworkResponse, Volume};
 
 use super::time;
 use crate::{Value, object};
 
-/// Converts a cluster network to Docker's `types.NetworkResource`.
+/// Converts a network to Docker's `types.NetworkResource`.
 pub fn network(found: &GetNetworkResponse) -> Value {
-    let spec = found.network.as_ref().and_then(|network| network.spec.as_ref());
-    network_resource(found, spec.map_or("overlay", NetworkSpec::driver), "swarm")
-}
-
-/// Converts a node's `bridge`, `host` or `none` network to Docker's `types.NetworkResource`.
-pub fn node_network(found: &GetNetworkResponse) -> Value {
-    let spec = found.network.as_ref().and_then(|network| network.spec.as_ref());
-    let driver = match spec.map_or("", |spec| &spec.name) {
-        "none" => "null",
-        name => name,
-    };
-    network_resource(found, driver, "local")
-}
-
-fn network_resource(found: &GetNetworkResponse, driver: &str, scope: &str) -> Value {
     let network = found.network.clone().unwrap_or_default();
     let spec = network.spec.clone().unwrap_or_default();
     let meta = network.meta.unwrap_or_default();
@@ -72,15 +57,18 @@ fn network_resource(found: &GetNetworkResponse, driver: &str, scope: &str) -> Va
         "Name": &spec.name,
         "Id": &network.id,
         "Created": time(meta.created_at.as_ref()),
-        "Scope": scope,
-        "Driver": driver,
+        "Scope": spec.scope(),
+        "Driver": spec.driver(),
+        "EnableIPv4": true,
         "EnableIPv6": spec.enable_ipv6,
-        "IPAM": object! { "Driver": "default", "Config": ranges },
+        "IPAM": object! { "Driver": "default", "Options": Value::NIL, "Config": ranges },
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": false,
+        "ConfigFrom": object! { "Network": "" },
+        "ConfigOnly": false,
         "Containers": held.collect::<BTreeMap<_, _>>(),
-        "Options": options,
+        "Options": if spec.docker_options.is_empty() { options } else { spec.docker_options },
         "Labels": spec.labels,
     }
 }

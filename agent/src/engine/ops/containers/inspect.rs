@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use oci_spec::image::{Config, ImageConfiguration};
 use shoal_image::Image;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord,
-    ContainerSpec, ContainerStateInfo, ContainerStatus, ContainerSummary,
-    InspectContainerResponse, InterfaceSpec, MountType, PortSpec, Task, TaskState,
+    ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
+    ContainerStateInfo, ContainerStatus, ContainerSummary, InspectContainerResponse, InterfaceSpec,
+    MountType, PortSpec, Task, TaskState,
 };
 
 use crate::engine::node::{Node, is_by_name};
 use crate::engine::ops::directory_size;
 use crate::engine::standalone::{
-    unpublished_ports, Attachment, StandaloneContainer, StandaloneContainers, shown_ports,
+    Attachment, StandaloneContainer, StandaloneContainers, shown_ports, unpublished_ports,
 };
 use crate::engine::{Caller, container, task};
 
@@ -262,7 +262,7 @@ pub(super) fn inspect_standalone(
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
         mounts: summary.mounts.clone(),
-summary: Some(summary),
+        summary: Some(summary),
         config: Some(with_log_driver(node, config)),
         networks,
         image_config: record.image_config.clone(),

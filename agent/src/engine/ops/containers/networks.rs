@@ -29,7 +29,7 @@ impl ContainerOps {
         };
         let mut all = vec![bridge, builtin("host"), builtin("none")];
         all.extend(self.node().cluster.borrow().network_objects.iter().cloned());
-        all.sort_by_key(|one| one.spec.as_ref().is_none_or(|spec| spec.node_id.is_empty()));
+        all.sort_by_key(|one| !one.is_local());
         all
     }
 
@@ -48,14 +48,17 @@ impl ContainerOps {
         let _creation = self.network_creation.lock().await;
         let name = request.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let request = &v1::CreateLocalNetworkRequest { spec: request.spec };
-        let created = self.node().leader_client.call(|mut client| async move {
-            client.create_local_network(request.clone()).await
-        });
+        let created = self
+            .node()
+            .leader_client
+            .call(|mut client| async move { client.create_local_network(request.clone()).await });
         let id = match created.await {
             Ok(created) => created.id,
             Err(LeaderError::Conflict(_)) => return Err(OpError::NetworkExists(name)),
             Err(LeaderError::Invalid(message)) => return Err(OpError::Invalid(message)),
-            Err(error) => return Err(OpError::Failed(format!("cannot create network {name}: {error}"))),
+            Err(error) => {
+                return Err(OpError::Failed(format!("cannot create network {name}: {error}")));
+            }
         };
         self.await_network(&id, true).await;
         self.node().events.add("network", "create", (&id, &name), []);
@@ -67,20 +70,23 @@ impl ContainerOps {
         request: v1::RemoveNodeNetworkRequest,
     ) -> Result<v1::RemoveNodeNetworkResponse, OpError> {
         let network = self.find_network(request.network)?;
-        let spec = network.spec.clone().unwrap_or_default();
-        let name = spec.name.clone();
-        if spec.node_id.is_empty() || spec.is_builtin() {
+        let name = network.name().to_owned();
+        if !network.is_local() || network.is_builtin() {
             return Err(OpError::NetworkNotFound(name));
         }
-        let users: Vec<String> = self.running_on(&network).into_iter().map(|one| one.name).collect();
+        let users: Vec<String> =
+            self.running_on(&network).into_iter().map(|one| one.name).collect();
         if !users.is_empty() {
             return Err(OpError::NetworkInUse { name, users });
         }
         let request = &v1::RemoveLocalNetworkRequest { id: network.id.clone() };
-        let removed = self.node().leader_client.call(|mut client| async move {
-            client.remove_local_network(request.clone()).await
-        });
-        removed.await.map_err(|error| OpError::Failed(format!("cannot remove network {name}: {error}")))?;
+        let removed = self
+            .node()
+            .leader_client
+            .call(|mut client| async move { client.remove_local_network(request.clone()).await });
+        removed
+            .await
+            .map_err(|error| OpError::Failed(format!("cannot remove network {name}: {error}")))?;
         self.await_network(&network.id, false).await;
         self.node().events.add("network", "destroy", (&network.id, &name), []);
         Ok(v1::RemoveNodeNetworkResponse {})
@@ -94,7 +100,8 @@ impl ContainerOps {
     fn running_on(&self, network: &Network) -> Vec<AllocatedAddress> {
         let running = inspect::list(&self.standalone, false).into_iter();
         let attached = running.filter_map(|one| {
-            let endpoint = one.endpoints.iter().find(|endpoint| endpoint.network_id == network.id)?;
+            let endpoint =
+                one.endpoints.iter().find(|endpoint| endpoint.network_id == network.id)?;
             Some(AllocatedAddress {
                 address: strip_prefix_len(&endpoint.address),
                 address6: strip_prefix_len(&endpoint.address6),

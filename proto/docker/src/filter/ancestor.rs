@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
-use shoal_docker::filter::Filter;
-use shoal_docker::filter::container::Built;
-use shoal_proto::v1::{ContainerSummary, InspectImageRequest};
+use shoal_proto::v1::ContainerSummary;
 
-use crate::client::Client;
+use super::Filter;
+use super::container::Built;
 
 /// Determines which of the containers' images derive from each `ancestor` filter's image.
-pub(super) async fn find_descendants(
-    client: &mut Client,
+/// `image_config` returns the configuration of an image as JSON, if the node has the image.
+pub async fn find_descendants<F: Future<Output = Option<String>>>(
     filters: &[Filter],
     containers: &[ContainerSummary],
+    image_config: impl Fn(String) -> F,
 ) -> Built {
+    let parse = |config: String| serde_json::from_str::<Json>(&config).ok();
     let bases: BTreeSet<&String> =
         filters.iter().filter(|one| one.key == "ancestor").map(|one| &one.value).collect();
     let mut built = Built::new();
@@ -24,24 +25,17 @@ pub(super) async fn find_descendants(
     let ids: BTreeSet<&String> = containers.iter().map(|one| &one.image_id).collect();
     let mut images = BTreeMap::new();
     for id in ids {
-        images.insert(id.clone(), image_config(client, id).await);
+        images.insert(id.clone(), image_config(id.clone()).await.and_then(parse));
     }
     for name in bases {
         // An image that is not on the node can still match a container by name.
-        let Some(base) = image_config(client, name).await else { continue };
+        let Some(base) = image_config(name.clone()).await.and_then(parse) else { continue };
         let derived = images
             .iter()
             .filter(|(_, image)| image.as_ref().is_some_and(|image| is_built_on(image, &base)));
         built.insert(name.clone(), derived.map(|(id, _)| id.clone()).collect());
     }
     built
-}
-
-/// Returns an image's configuration, or `None` if the node does not have the image.
-async fn image_config(client: &mut Client, image: &str) -> Option<Json> {
-    let request = InspectImageRequest { image: image.to_owned() };
-    let found = client.images.inspect_image(request).await.ok()?.into_inner();
-    serde_json::from_str(&found.config).ok()
 }
 
 /// Returns whether the layers and history of `base` are a prefix of those of `image`. History

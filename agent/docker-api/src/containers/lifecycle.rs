@@ -1,0 +1,172 @@
+//! Starts, stops, changes and removes containers.
+
+use axum::extract::{Path, State};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use shoal_proto::v1::{self, ContainerRequest, ContainerResponse, StopContainerRequest};
+use shoal_proto::{ProtoDuration, docker_id};
+use tonic::{Response, Status};
+
+use super::resources::{Resources, RestartPolicy};
+use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::{Document, Query, filter_values, until_filter};
+use crate::response::Json;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Update {
+    restart_policy: RestartPolicy,
+}
+
+fn status(response: Response<ContainerResponse>) -> StatusCode {
+    match response.into_inner().unchanged {
+        true => StatusCode::NOT_MODIFIED,
+        false => StatusCode::NO_CONTENT,
+    }
+}
+
+/// Spells system errors as Go does, because `docker run` derives its exit code from the message.
+fn start_error(status: Status) -> ApiError {
+    let mut error = ApiError::from(status);
+    for phrase in ["No such file or directory", "Permission denied", "Is a directory"] {
+        error.message = error.message.replace(phrase, &phrase.to_lowercase());
+    }
+    error
+}
+
+/// Converts a stop timeout. A negative timeout is unlimited.
+pub(super) fn grace_period(seconds: i32) -> ProtoDuration {
+    ProtoDuration { seconds: i64::from(if seconds < 0 { i32::MAX } else { seconds }), nanos: 0 }
+}
+
+fn stop_request(container: String, query: &Query) -> Result<StopContainerRequest> {
+    let grace = query.parse("t")?.map(grace_period);
+    Ok(StopContainerRequest { container, grace, signal: query.string("signal") })
+}
+
+pub(super) async fn start(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+    body: Document,
+) -> Result<StatusCode> {
+    if query.get("checkpoint").is_some() {
+        return Err(ApiError::unsupported("checkpoints", "start the container without one"));
+    }
+    if body.0.as_object().is_some_and(|fields| !fields.is_empty()) {
+        return Err(ApiError::bad_request(
+            "starting a container with a non-empty request body is not allowed; send the HostConfig \
+             when you create the container",
+        ));
+    }
+    let started = api.client.containers.start_container(ContainerRequest { container }).await;
+    started.map(status).map_err(start_error)
+}
+
+pub(super) async fn stop(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+) -> Result<StatusCode> {
+    Ok(status(api.client.containers.stop_container(stop_request(container, &query)?).await?))
+}
+
+pub(super) async fn restart(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+) -> Result<StatusCode> {
+    Ok(status(api.client.containers.restart_container(stop_request(container, &query)?).await?))
+}
+
+pub(super) async fn kill(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+) -> Result<StatusCode> {
+    let request = v1::KillContainerRequest { container, signal: query.string("signal"), exec: 0 };
+    Ok(status(api.client.containers.kill_container(request).await?))
+}
+
+pub(super) async fn pause(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+) -> Result<StatusCode> {
+    Ok(status(api.client.containers.pause_container(ContainerRequest { container }).await?))
+}
+
+pub(super) async fn unpause(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+) -> Result<StatusCode> {
+    Ok(status(api.client.containers.unpause_container(ContainerRequest { container }).await?))
+}
+
+pub(super) async fn rename(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+) -> Result<StatusCode> {
+    let request = v1::RenameContainerRequest { container, name: query.string("name") };
+    Ok(status(api.client.containers.rename_container(request).await?))
+}
+
+pub(super) async fn remove(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    query: Query,
+) -> Result<StatusCode> {
+    if query.flag("link") {
+        return Err(ApiError::unsupported(
+            "removing links",
+            "recreate the container without the link",
+        ));
+    }
+    let request = v1::RemoveContainerRequest {
+        container,
+        force: query.flag("force"),
+        volumes: query.flag("v"),
+    };
+    Ok(status(api.client.containers.remove_container(request).await?))
+}
+
+pub(super) async fn update(
+    State(mut api): State<Api>,
+    Path(container): Path<String>,
+    body: Document,
+) -> Result<Json<Value>> {
+    let fixed = [
+        "CgroupParent",
+        "Devices",
+        "DeviceCgroupRules",
+        "DeviceRequests",
+        "OomKillDisable",
+        "Ulimits",
+    ];
+    body.refuse(&fixed.map(|field| (field, "it cannot be updated, so recreate the container")))?;
+    let resources: Resources = body.decode()?;
+    let mut warnings = resources.warnings();
+    let limits =
+        Some(resources.limits()?).filter(|limits| *limits != v1::ContainerLimits::default());
+    let restart = body.decode::<Update>()?.restart_policy.to_proto()?;
+    let request = v1::UpdateContainerRequest { container, limits, restart };
+    warnings.extend(api.client.containers.update_container(request).await?.into_inner().warnings);
+    Ok(Json(json!({ "Warnings": warnings })))
+}
+
+pub(super) async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
+    let filters = query.filters(&["until", "label", "label!"])?;
+    let request = v1::PruneContainersRequest {
+        until: until_filter(&filters)?,
+        labels: filter_values(&filters, "label"),
+        without_labels: filter_values(&filters, "label!"),
+    };
+    let pruned = api.client.containers.prune_containers(request).await?.into_inner();
+    for error in &pruned.errors {
+        tracing::warn!(%error, "cannot prune a container");
+    }
+    let removed: Vec<String> = pruned.removed.iter().map(|id| docker_id(id)).collect();
+    Ok(Json(json!({ "ContainersDeleted": removed, "SpaceReclaimed": pruned.freed_bytes })))
+}

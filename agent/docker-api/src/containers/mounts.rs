@@ -1,0 +1,143 @@
+//! Converts Docker's `mount.Mount`.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use shoal_proto::spec::tmpfs;
+use shoal_proto::v1::{self, MountType};
+
+use crate::error::{ApiError, Result};
+use crate::volumes::check_driver;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Mount {
+    r#type: String,
+    source: String,
+    target: String,
+    read_only: bool,
+    bind_options: Option<BindOptions>,
+    volume_options: Option<VolumeOptions>,
+    tmpfs_options: Option<TmpfsOptions>,
+    image_options: Option<ImageOptions>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct BindOptions {
+    propagation: String,
+    non_recursive: bool,
+    create_mountpoint: bool,
+    read_only_non_recursive: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct VolumeOptions {
+    no_copy: bool,
+    labels: BTreeMap<String, String>,
+    subpath: String,
+    driver_config: Driver,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Driver {
+    name: String,
+    options: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct TmpfsOptions {
+    size_bytes: i64,
+    mode: u32,
+    options: Vec<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ImageOptions {
+    subpath: String,
+}
+
+impl Mount {
+    pub(crate) fn into_proto(mut self) -> Result<v1::Mount> {
+        let kind = &self.r#type;
+        let invalid = |reason: &str| {
+            ApiError::bad_request(format!("invalid mount config for type {kind:?}: {reason}"))
+        };
+        let mut mount = v1::Mount {
+            source: self.source,
+            target: self.target,
+            read_only: self.read_only,
+            ..v1::Mount::default()
+        };
+        match kind.as_str() {
+            "bind" | "image" if mount.source.is_empty() => {
+                return Err(invalid("Source is required"));
+            }
+            "tmpfs" if !mount.source.is_empty() => return Err(invalid("Source must be empty")),
+            "bind" => self.bind_options.take().unwrap_or_default().apply(&mut mount),
+            "volume" => self.volume_options.take().unwrap_or_default().apply(&mut mount)?,
+            "tmpfs" => self.tmpfs_options.take().unwrap_or_default().apply(&mut mount)?,
+            "image" => {
+                mount.set_type(MountType::Image);
+                mount.subpath = self.image_options.take().unwrap_or_default().subpath;
+                mount.read_only = true;
+            }
+            "cluster" => {
+                return Err(ApiError::unsupported("CSI volumes", "use a mount of type volume"));
+            }
+            _ => return Err(invalid("mount type unknown")),
+        }
+        let has_other_options = self.bind_options.is_some()
+            || self.volume_options.is_some()
+            || self.tmpfs_options.is_some()
+            || self.image_options.is_some();
+        if has_other_options { Err(invalid("it has options of another type")) } else { Ok(mount) }
+    }
+}
+
+impl BindOptions {
+    fn apply(self, mount: &mut v1::Mount) {
+        mount.set_type(MountType::Bind);
+        mount.propagation = self.propagation;
+        mount.create_host_path = self.create_mountpoint;
+        mount.recursive = match (self.non_recursive, self.read_only_non_recursive) {
+            (true, _) => "disabled".to_owned(),
+            (false, true) => "writable".to_owned(),
+            (false, false) => String::new(),
+        };
+    }
+}
+
+impl VolumeOptions {
+    fn apply(self, mount: &mut v1::Mount) -> Result<()> {
+        let Self { no_copy, labels, subpath, driver_config: Driver { name, options } } = self;
+        check_driver(&name)?;
+        if mount.source.is_empty() && !options.is_empty() {
+            return Err(ApiError::unsupported(
+                "anonymous volumes with driver options",
+                "name the volume",
+            ));
+        }
+        (mount.no_copy, mount.subpath) = (no_copy, subpath);
+        if !labels.is_empty() || !options.is_empty() {
+            mount.volume =
+                Some(v1::VolumeOptions { labels_only: options.is_empty(), options, labels });
+        }
+        Ok(())
+    }
+}
+
+impl TmpfsOptions {
+    fn apply(self, mount: &mut v1::Mount) -> Result<()> {
+        mount.set_type(MountType::Tmpfs);
+        (mount.tmpfs_size_bytes, mount.tmpfs_mode) = (self.size_bytes, self.mode);
+        let mut options = self.options.iter();
+        options
+            .try_for_each(|option| tmpfs::set(mount, &option.join("=")))
+            .map_err(ApiError::bad_request)
+    }
+}

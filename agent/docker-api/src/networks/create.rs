@@ -1,0 +1,164 @@
+//! Implements `POST /networks/create`.
+
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use shoal_proto::net::mtu::{self, MtuError};
+use shoal_proto::net::{dual_stack, encrypted_option};
+use shoal_proto::v1::{CreateNetworkRequest, CreateNodeNetworkRequest, LanSpec, NetworkSpec};
+
+use crate::Api;
+use crate::error::{ApiError, Result};
+use crate::request::Document;
+use crate::response::Json;
+
+const UNSUPPORTED: [(&str, &str); 4] = [
+    ("ConfigFrom", "set the subnet and options on the network itself"),
+    ("ConfigOnly", "set the subnet and options on the network itself"),
+    ("IPAM.Options", "remove the options"),
+    ("Ingress", "the routing mesh needs no network"),
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct CreateRequest {
+    name: String,
+    driver: String,
+    scope: String,
+    internal: bool,
+    attachable: bool,
+    enable_ipv4: Option<bool>,
+    enable_ipv6: bool,
+    ipam: Ipam,
+    options: BTreeMap<String, String>,
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Ipam {
+    driver: String,
+    config: Vec<Pool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Pool {
+    subnet: String,
+    ip_range: String,
+    gateway: String,
+    auxiliary_addresses: BTreeMap<String, String>,
+}
+
+pub(super) async fn create(
+    State(mut api): State<Api>,
+    body: Document,
+) -> Result<(StatusCode, Json<Value>)> {
+    body.refuse(&UNSUPPORTED)?;
+    let request: CreateRequest = body.decode()?;
+    if request.enable_ipv4 == Some(false) {
+        return Err(ApiError::unsupported("networks without IPv4", "use a dual-stack network"));
+    }
+    let mut spec = NetworkSpec {
+        name: request.name,
+        labels: request.labels,
+        internal: request.internal,
+        attachable: request.attachable,
+        enable_ipv6: request.enable_ipv6,
+        ..NetworkSpec::default()
+    };
+    request.ipam.apply(&mut spec)?;
+    let warning = set_driver(&mut spec, &request.driver, &request.options)?;
+    spec.docker_options = request.options;
+    let id = if request.driver == "overlay" || request.scope == "swarm" {
+        let created =
+            api.client.control.create_network(CreateNetworkRequest { spec: Some(spec) }).await?;
+        created.into_inner().network.unwrap_or_default().id
+    } else {
+        let request = CreateNodeNetworkRequest { spec: Some(spec) };
+        api.client.containers.create_node_network(request).await?.into_inner().id
+    };
+    Ok((StatusCode::CREATED, Json(json!({ "Id": id, "Warning": warning }))))
+}
+
+impl Ipam {
+    fn apply(self, spec: &mut NetworkSpec) -> Result<()> {
+        if !matches!(self.driver.as_str(), "" | "default") {
+            return Err(ApiError::unsupported("IPAM plugins", "use the default driver"));
+        }
+        let (mut ipv6, mut ipv4): (Vec<Pool>, Vec<Pool>) =
+            self.config.into_iter().partition(|pool| pool.subnet.contains(':'));
+        if ipv4.len() > 1 || ipv6.len() > 1 {
+            return Err(ApiError::unsupported(
+                "several subnets per IP version",
+                "use one larger subnet",
+            ));
+        }
+        let pool = ipv4.pop().unwrap_or_default();
+        (spec.subnet, spec.gateway) = (pool.subnet, pool.gateway);
+        (spec.ip_range, spec.aux_addresses) = (pool.ip_range, pool.auxiliary_addresses);
+        // As in Docker, an IPv6 subnet has no effect unless IPv6 is enabled.
+        let Some(pool) = ipv6.pop().filter(|_| spec.enable_ipv6) else { return Ok(()) };
+        if !pool.ip_range.is_empty() || !pool.auxiliary_addresses.is_empty() {
+            return Err(ApiError::unsupported(
+                "IPv6 ranges and auxiliary addresses",
+                "set them on the IPv4 subnet, whose addresses determine the IPv6 addresses",
+            ));
+        }
+        spec.subnet6 = pool.subnet;
+        if !pool.gateway.is_empty() {
+            let pair =
+                dual_stack::gateway_pair(spec, &pool.gateway).map_err(ApiError::bad_request)?;
+            spec.pairs.extend(pair);
+        }
+        Ok(())
+    }
+}
+
+/// Applies the driver and its options, and returns a warning or an empty string.
+fn set_driver(
+    spec: &mut NetworkSpec,
+    driver: &str,
+    options: &BTreeMap<String, String>,
+) -> Result<String> {
+    let mut lan = LanSpec::for_driver(driver);
+    if lan.is_none() && !matches!(driver, "" | "bridge" | "overlay") {
+        let feature = format!("the network driver {driver:?}");
+        return Err(ApiError::unsupported(&feature, "use bridge, overlay, macvlan or ipvlan"));
+    }
+    let mut ignored = Vec::new();
+    for (name, value) in options {
+        if lan.as_mut().is_some_and(|lan| lan.set_option(name, value)) {
+            continue;
+        }
+        match (encrypted_option(name, value), mtu::from_option(name, value, spec.enable_ipv6)) {
+            (Some(encrypted), _) => spec.encrypted = encrypted,
+            (None, Err(MtuError::Unknown { .. })) => {
+                check_harmless(name, value)?;
+                ignored.push(format!("option {name} has no effect"));
+            }
+            (None, mtu) => spec.mtu = mtu.map_err(ApiError::bad_request)?,
+        }
+    }
+    lan.map_or(Ok(()), |lan| lan.apply_to(spec)).map_err(ApiError::bad_request)?;
+    Ok(ignored.join("; "))
+}
+
+/// Refuses the options that would change how Docker isolates or routes a network's traffic.
+fn check_harmless(name: &str, value: &str) -> Result<()> {
+    let Some(option) = name.strip_prefix("com.docker.network.") else { return Ok(()) };
+    let alternative = match (option, value) {
+        ("bridge.name" | "driver.overlay.vxlanid_list", _)
+        | ("bridge.enable_icc" | "bridge.enable_ip_masquerade" | "enable_ipv4", "true" | "1")
+        | ("bridge.default_bridge" | "enable_ipv6", "false" | "0")
+        | ("bridge.gateway_mode_ipv4" | "bridge.gateway_mode_ipv6", "nat")
+        | ("bridge.host_binding_ipv4", "0.0.0.0") => return Ok(()),
+        ("bridge.enable_icc", _) => "put the containers on separate networks",
+        ("bridge.host_binding_ipv4", _) => "give each published port a host address",
+        _ => "remove it, or use an internal, macvlan or ipvlan network",
+    };
+    Err(ApiError::unsupported(&format!("the network option {name}={value}"), alternative))
+}

@@ -1,0 +1,29 @@
+//! Filters for volume listings, compatible with `docker volume ls`.
+
+use shoal_proto::v1::Volume;
+
+use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+
+/// Parses a filter for volume listings.
+///
+/// # Errors
+/// Fails if the key is unknown or the value is invalid for the key.
+pub fn parse(text: &str) -> Result<Filter, FilterError> {
+    let filter = Filter::with_pattern(text, &["name", "label", "driver", "dangling"])?;
+    if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
+}
+
+/// Returns whether the volume passes the filters.
+pub fn matches(filters: &[Filter], volume: &Volume) -> bool {
+    passes_filters(filters, |Filter { key, value }| match *key {
+        "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
+        "label" => has_label(&volume.labels, value),
+        "driver" => volume.driver == *value,
+        _ => parse_bool(value) == Some(volume.used_by.is_empty() && dependents(volume).is_empty()),
+    })
+}
+
+/// Returns the services that could not start without this copy of a volume.
+pub fn dependents(volume: &Volume) -> &[String] {
+    if volume.stale { &[] } else { &volume.services }
+}
