@@ -16,3 +16,4 @@ mod postgres_recovery;
 mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;
+mod socket_example;

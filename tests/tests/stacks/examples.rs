@@ -14,7 +14,7 @@ use shoal_tests::{Agent, Output, TestCluster, example, images_missing, serial_gu
 
 /// Takes the test lock and returns it with the example's compose file. Returns `None` if the test
 /// must be skipped.
-fn setup(name: &str) -> Option<(MutexGuard<'static, ()>, String)> {
+pub(crate) fn setup(name: &str) -> Option<(MutexGuard<'static, ()>, String)> {
     let turn = serial_guard();
     let file = example(&format!("{name}/compose.yml")).display().to_string();
     (!skip() && !images_missing(images(&file).iter().map(String::as_str))).then_some((turn, file))
@@ -32,14 +32,14 @@ fn deploy(agent: &Agent, file: &str, options: &[&str]) -> Output {
 }
 
 /// Deploys the stack and asserts that it succeeds without warnings.
-fn deploy_cleanly(agent: &Agent, file: &str, options: &[&str]) {
+pub(crate) fn deploy_cleanly(agent: &Agent, file: &str, options: &[&str]) {
     let output = deploy(agent, file, options);
     assert_eq!(output.code, 0, "{output:#?}\n{}", agent.log());
     assert!(!output.stderr.contains("warning"), "{output:#?}");
 }
 
 /// Starts an agent with the example's images, and records the initial host state.
-fn host(file: &str) -> (Agent, String) {
+pub(crate) fn host(file: &str) -> (Agent, String) {
     let agent = Agent::start();
     let before = agent.leftovers();
     images(file).iter().for_each(|image| agent.import_packed(image));
@@ -55,7 +55,7 @@ fn cluster(file: &str) -> TestCluster {
 }
 
 /// Removes the stack and asserts that the host is back in its initial state.
-fn assert_clean_removal((mut agent, before): (Agent, String), stack: &str) {
+pub(crate) fn assert_clean_removal((mut agent, before): (Agent, String), stack: &str) {
     agent.must(&["stack", "rm", stack]);
     assert_eq!(agent.must(&["stack", "ls", "-q"]), "");
     agent.must(&["volume", "prune", "-a", "-f"]);
@@ -279,18 +279,4 @@ fn site_updates_reach_all_nodes_read_only() {
         assert!(write.stderr.contains("Read-only file system"), "{write:#?}");
     }
     agent.must(&["stack", "rm", "site"]);
-}
-
-#[test]
-#[ignore = "make acceptance"]
-fn docker_socket_example_discovers_tasks_after_an_agent_restart() {
-    let Some((_turn, file)) = setup("docker-socket") else { return };
-    let (mut agent, before) = host(&file);
-    deploy_cleanly(&agent, &file, &[]);
-    agent.kill("-TERM");
-    agent.restart();
-    agent.must(&["service", "scale", "docker-socket_exporter=3"]);
-    let targets = || agent.host.get_from_loopback(9090, "/api/v1/targets").unwrap_or_default();
-    until("three targets are up", targets, |text| text.matches(r#""health":"up""#).count() == 3);
-    assert_clean_removal((agent, before), "docker-socket");
 }
