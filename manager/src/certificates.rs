@@ -86,7 +86,7 @@ fn is_relevant(event: &Event) -> bool {
     })
 }
 
-async fn relevant_commit(mut commits: Receiver<Commit>) {
+async fn relevant_commit(mut commits: Receiver<Box<Commit>>) {
     while let Ok(commit) = commits.recv().await {
         if commit.from_snapshot || commit.events.iter().any(is_relevant) {
             return;

@@ -164,7 +164,7 @@ async fn control(raft: &Raft) {
         };
         loop {
             match next {
-                Ok(commit) => observe_commit(&mut control, &mut store, commit),
+                Ok(commit) => observe_commit(&mut control, &mut store, *commit),
                 Err(TryRecvError::Lagged(_)) => {
                     (store, commits) = raft.commits();
                     control.resync(&store);

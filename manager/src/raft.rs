@@ -583,7 +583,7 @@ impl Raft {
     /// receiver gets [`broadcast::error::RecvError::Lagged`] and must restart from [`Self::store`].
     /// After Raft stops, it gets [`broadcast::error::RecvError::Closed`].
     #[must_use]
-    pub fn commits(&self) -> (Store, broadcast::Receiver<Commit>) {
+    pub fn commits(&self) -> (Store, broadcast::Receiver<Box<Commit>>) {
         self.published.subscribe()
     }
 

@@ -12,7 +12,8 @@ use tokio::sync::{broadcast, watch};
 
 use super::{Commit, Leadership, Members, Status};
 
-/// Maximum number of commits by which a subscriber can lag before it must resubscribe.
+/// Maximum number of commits by which a subscriber can lag before it must resubscribe. The channel
+/// allocates all its slots at once, so commits are boxed.
 const COMMIT_BACKLOG: usize = 4096;
 
 #[derive(Debug, Clone)]
@@ -30,7 +31,7 @@ pub(super) struct Publisher {
     /// A separate channel for leadership changes, so that commits do not wake its thousands of
     /// waiters.
     leadership: watch::Sender<Leadership>,
-    commits: broadcast::Sender<Commit>,
+    commits: broadcast::Sender<Box<Commit>>,
     journal: Arc<Mutex<Journal>>,
 }
 
@@ -40,7 +41,7 @@ pub struct PublishedState {
     state: watch::Receiver<State>,
     leadership: watch::Receiver<Leadership>,
     /// Weak, so that the channel closes with its publisher.
-    commits: broadcast::WeakSender<Commit>,
+    commits: broadcast::WeakSender<Box<Commit>>,
     journal: Arc<Mutex<Journal>>,
 }
 
@@ -72,7 +73,7 @@ impl Publisher {
         self.state.send_modify(|state| {
             state.store = commit.store.clone();
             // Sending fails only if there are no subscribers.
-            let _ = self.commits.send(commit.clone());
+            let _ = self.commits.send(Box::new(commit.clone()));
         });
     }
 
@@ -158,7 +159,7 @@ impl PublishedState {
 
     /// Returns the current store and a receiver that yields each later commit exactly once.
     #[must_use]
-    pub fn subscribe(&self) -> (Store, broadcast::Receiver<Commit>) {
+    pub fn subscribe(&self) -> (Store, broadcast::Receiver<Box<Commit>>) {
         let state = self.state.borrow();
         let receiver = match self.commits.upgrade() {
             Some(commits) => commits.subscribe(),

@@ -42,7 +42,7 @@ pub(super) enum Purpose {
 pub(super) struct RunningManager {
     pub(super) member: MemberThread,
     pub(super) published: PublishedState,
-    pub(super) commits: broadcast::Receiver<Commit>,
+    pub(super) commits: broadcast::Receiver<Box<Commit>>,
     pub(super) outbox: Arc<Mutex<Vec<Outgoing>>>,
     pub(super) waiting: Vec<(Purpose, ReplyReceiver<Commit>)>,
     pub(super) changing: Option<ReplyReceiver<Members>>,
