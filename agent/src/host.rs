@@ -3,6 +3,7 @@
 pub(crate) mod data_version;
 pub(crate) mod dir_lock;
 pub(crate) mod dir_permissions;
+pub(crate) mod heap;
 pub(crate) mod identity;
 pub(crate) mod logging;
 pub(crate) mod opaque_arc;

@@ -12,12 +12,17 @@ mod server;
 mod session;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser};
 use shoal_deploy::upload::trial;
 
 use config::{Arguments, hide_secret_args};
 use host::logging;
+
+/// How long an unused blocking thread is kept. Periodic jobs use the idle threads in rotation, so a
+/// longer timeout keeps the threads of a burst alive, with their stacks and allocator caches.
+const IDLE_THREAD_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn main() -> ExitCode {
     // Shims and the proxies run this same binary, so these calls must come first.
@@ -64,7 +69,12 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;
     logging::init(&config.log)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    shoal_runtime::configure_heap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_keep_alive(IDLE_THREAD_TIMEOUT)
+        .enable_all()
+        .build()?;
+    runtime.spawn(host::heap::keep_trimmed());
     let result = match ends_containers {
         true => runtime.block_on(daemon::end_containers(&config)),
         false => runtime.block_on(daemon::run(config)),

@@ -3,6 +3,7 @@
 
 #![allow(unsafe_code)]
 
+mod heap;
 mod process;
 mod shared_libraries;
 
@@ -15,6 +16,7 @@ use std::path::Path;
 use nix::mount::MsFlags;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
+pub use heap::{configure_heap, trim_heap};
 pub(crate) use process::{
     Forked, Process, Successor, Termination, clone3, fork, is_in_own_userns, namespace_of,
     owner_of, reap, send_signal, wait, wait_reaping_others,
@@ -284,15 +286,6 @@ pub(crate) fn close_from(first: u32) -> io::Result<()> {
     // SAFETY: nothing that owns these is used or dropped in this process any more.
     check(unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) })?;
     Ok(())
-}
-
-/// Returns freed heap memory to the system.
-pub(crate) fn trim_heap() {
-    // SAFETY: plain call into the allocator.
-    #[cfg(target_env = "gnu")]
-    unsafe {
-        libc::malloc_trim(0);
-    }
 }
 
 /// Unlocks and opens the slave side of a PTY. Uses `TIOCGPTPEER` (ioctl_tty(2)) rather than a path,

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_core::lookup::{self, LookupError, TaskNames};
+use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -40,18 +41,13 @@ use crate::engine::node::Node;
 ///
 /// Returns an error if no task matches or the name is ambiguous.
 pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
-    use shoal_proto::v1::assignment_change::Change;
-    let assigned = node.statuses.assignments().changes;
-    let short = assigned.iter().filter_map(|change| match &change.change {
+    let assigned = node.statuses.assignments();
+    let short = assigned.changes.iter().filter_map(|change| match &change.change {
         Some(Change::Frontend(service)) => Some((&*service.service_id, &*service.short_name)),
         _ => None,
     });
     let short: BTreeMap<&str, &str> = short.collect();
-    let tasks = assigned.iter().filter_map(|change| match &change.change {
-        Some(Change::Task(task)) => Some(task),
-        _ => None,
-    });
-    let named = tasks.map(|task| {
+    let named = tasks_in(&assigned).map(|task| {
         let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let named = TaskNames {
             id: task.id.clone(),
@@ -79,13 +75,15 @@ pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
 
 /// Returns all tasks assigned to this node.
 pub(crate) fn all(node: &Node) -> Vec<Task> {
-    use shoal_proto::v1::assignment_change::Change;
-    let changes = node.statuses.assignments().changes.into_iter();
-    let tasks = changes.filter_map(|change| match change.change {
+    tasks_in(&node.statuses.assignments()).cloned().collect()
+}
+
+/// Iterates over the tasks in `assignments` without copying them.
+pub(crate) fn tasks_in(assignments: &Assignments) -> impl Iterator<Item = &Task> {
+    assignments.changes.iter().filter_map(|change| match &change.change {
         Some(Change::Task(task)) => Some(task),
         _ => None,
-    });
-    tasks.collect()
+    })
 }
 
 /// The node's assignments and task workers.
@@ -118,7 +116,7 @@ impl Tasks {
     pub(crate) async fn resume(&mut self) {
         let saved = self.node.statuses.assignments();
         if !saved.changes.is_empty() {
-            self.apply(vec![saved]).await;
+            self.apply(vec![Assignments::clone(&saved)]).await;
         }
     }
 
@@ -201,7 +199,7 @@ impl Tasks {
                     }
                 }
                 None => {
-                    let worker = start(self.node.clone(), task.clone(), self.assigned.clone());
+                    let worker = start(self.node.clone(), task.clone(), &self.assigned);
                     self.workers.insert(id.clone(), worker);
                 }
             }
@@ -305,7 +303,7 @@ impl Tasks {
     }
 }
 
-fn start(node: Node, task: Task, assigned: Assigned) -> Worker {
+fn start(node: Node, task: Task, assigned: &Assigned) -> Worker {
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
     let (port_conflict, lost) = watch::channel(None);
     let networks = assigned.networks().clone();

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
@@ -21,7 +21,7 @@ pub(crate) struct StatusStore {
     own: StateFiles,
     tasks: StateFiles,
     has_lost_assignments: bool,
-    assignments: Mutex<Assignments>,
+    assignments: Mutex<Arc<Assignments>>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
     /// Pending writes. The lock is held while writing.
     unsaved: Mutex<Unsaved>,
@@ -50,7 +50,7 @@ impl StatusStore {
         };
         Ok(Self {
             has_lost_assignments: matches!(assignments, Some(None)),
-            assignments: Mutex::new(assignments.flatten().unwrap_or_default()),
+            assignments: Mutex::new(Arc::new(assignments.flatten().unwrap_or_default())),
             statuses: Mutex::new(tasks.names()?.into_iter().filter_map(status).collect()),
             unsaved: Mutex::default(),
             failed: Notify::new(),
@@ -61,7 +61,7 @@ impl StatusStore {
 
     /// Returns the assignments from the last [`Self::save_assignments`]. Unreadable assignments
     /// count as empty, since the manager resends them.
-    pub(crate) fn assignments(&self) -> Assignments {
+    pub(crate) fn assignments(&self) -> Arc<Assignments> {
         lock(&self.assignments).clone()
     }
 
@@ -76,7 +76,7 @@ impl StatusStore {
     ///
     /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
-        *lock(&self.assignments) = assignments;
+        *lock(&self.assignments) = Arc::new(assignments);
         lock(&self.unsaved).assignments = true;
         self.save()
     }

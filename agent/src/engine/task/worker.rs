@@ -188,7 +188,7 @@ impl Worker {
         );
         let mut desired = self.desired.clone();
         let prepared = tokio::select! {
-            prepared = container::prepare(&self.node, &self.task) => prepared?,
+            prepared = Box::pin(container::prepare(&self.node, &self.task)) => prepared?,
             () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
         // An update stops the old task as soon as this task is ready.
@@ -225,8 +225,9 @@ impl Worker {
         self.status.anonymous_volumes = inherited.anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
         self.save();
+        // Boxing frees the large state of a step when it ends, rather than when the task exits.
         let pid =
-            container::start(&self.node, &self.task, &self.networks, prepared, &self.desired).await;
+            Box::pin(container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)).await;
         // Unused volumes must not pin the slot to a node that cannot start it.
         if pid.is_err() && !inherited.were_volumes_used {
             self.status.anonymous_volumes.clear();

@@ -47,7 +47,8 @@ impl Sample {
     /// Reads all counters. Blocks on file I/O.
     pub(super) fn read(standalone: &StandaloneContainers, volumes: Arc<Vec<VolumeSize>>) -> Self {
         let node = standalone.node();
-        let tasks = task::all(node).into_iter().filter_map(|task| read_task(node, &task));
+        let assignments = node.statuses.assignments();
+        let tasks = task::tasks_in(&assignments).filter_map(|task| read_task(node, task));
         let others = standalone.all().into_iter();
         let others = others.filter_map(|container| read_standalone(node, &container.record()));
         Self {
