@@ -233,8 +233,12 @@ fn enable_controllers(root: &Path, path: &Path) -> Result<(), RuntimeError> {
 
 fn enable_at(level: &Path) {
     let available = fs::read_to_string(level.join("cgroup.controllers")).unwrap_or_default();
-    let names: Vec<String> = available.split_whitespace().map(|name| format!("+{name}")).collect();
     let file = level.join("cgroup.subtree_control");
+    // Every write takes the global cgroup lock and waits for cgroups that are being removed.
+    if fs::read_to_string(&file).is_ok_and(|enabled| enabled == available) {
+        return;
+    }
+    let names: Vec<String> = available.split_whitespace().map(|name| format!("+{name}")).collect();
     match fs::write(&file, names.join(" ")) {
         // A cgroup with processes can delegate only threaded controllers. Enabling those would
         // prevent its children from holding containers (cgroups(7), "Thread mode").

@@ -185,6 +185,9 @@ pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupErr
     if *is_volatile {
         writable += ",volatile";
     }
+    // A volatile mount leaves a marker that prevents the next mount. Such layers are discarded after
+    // a host crash, so the marker is not needed. If it cannot be removed, the mount fails.
+    let _ = shoal_files::remove_tree(&work.join("work/incompat"));
     mount_layers(root, lower, &writable)
 }
 

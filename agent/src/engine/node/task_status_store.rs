@@ -85,13 +85,17 @@ impl StatusStore {
         lock(&self.statuses).get(task).cloned()
     }
 
-    /// Updates and saves a task's status.
+    /// Updates a task's status, and saves it once the task is ready. A restarted agent repeats the
+    /// earlier steps in any case.
     ///
     /// # Errors
     ///
     /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_status(&self, task: &str, status: &TaskStatus) -> io::Result<()> {
         lock(&self.statuses).insert(task.to_owned(), status.clone());
+        if status.state() < TaskState::Ready {
+            return Ok(());
+        }
         lock(&self.unsaved).tasks.insert(task.to_owned());
         self.save()
     }

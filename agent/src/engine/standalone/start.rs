@@ -177,8 +177,10 @@ impl StandaloneContainers {
         self.release(container).await;
         let snapshot =
             node.images.snapshot(&container.id).await.map_err(|error| error.to_string())?;
-        let (snapshot, _) =
+        let (mut snapshot, _) =
             snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
+        // Unmounting would otherwise sync the host's filesystem for files that are then deleted.
+        snapshot.is_volatile = config.auto_remove;
         let attachments = self.resolve_attachments(container).await?;
         self.claim_ports(container).await?;
         let mut spec = config.spec.clone().unwrap_or_default();

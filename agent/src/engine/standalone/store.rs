@@ -59,7 +59,12 @@ impl Store {
     }
 
     pub(super) fn save(&self, record: &ContainerRecord) -> io::Result<()> {
-        self.newest.save(&record.id, &record.encode_to_vec())
+        let bytes = record.encode_to_vec();
+        // Reading is much cheaper than replacing a file, which makes ext4 write it to the disk.
+        if self.newest.read(&record.id).as_ref() == Some(&bytes) {
+            return Ok(());
+        }
+        self.newest.save(&record.id, &bytes)
     }
 
     /// Returns whether the durable copy matches the latest record in all significant fields.

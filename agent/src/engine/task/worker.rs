@@ -1,5 +1,5 @@
 //! Drives a task through its states: accepted, preparing, ready, starting, running and a terminal
-//! state. Each status is also saved, so that a restarted agent can resume the task.
+//! state. The status is also saved, so that a restarted agent can resume the task.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
