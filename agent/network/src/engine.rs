@@ -36,6 +36,7 @@ use crate::error::NetworkError;
 use crate::firewall::coexist::Coexist;
 use crate::firewall::{Firewall, FirewallKind, PreviousBackend};
 use crate::kernel::namespace::AddressEvents;
+use crate::kernel::route_events::RouteEvents;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, Network, Peer, PublishedPort};
 use crate::model::firewall::{Device, Family, FirewallModel, HostState};
@@ -102,6 +103,8 @@ struct Shared {
     /// Set only with the nftables backend. The iptables backend manages the host's chains itself.
     coexist: Option<Mutex<Coexist>>,
     netlink: Handle,
+    /// Connection for background deletions of interfaces. Each blocks it for tens of milliseconds.
+    deletions: Handle,
     antispoof: Antispoof,
     dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
     dns_clients: Mutex<DnsClients>,
@@ -143,6 +146,10 @@ struct Applied {
     desired: Option<Arc<Desired>>,
     /// Time of the next check for missing routes.
     next_check: Option<Instant>,
+    route_events: RouteEvents,
+    /// Whether the routes to containers were complete at the last check, and the desired state has
+    /// not changed since.
+    are_routes_verified: bool,
     /// Address families used by at least one network.
     families: Vec<Family>,
     /// Whether firewall rules may be installed.
@@ -166,7 +173,7 @@ impl Engine {
         fs::create_dir_all(&dir).map_err(NetworkError::io(&dir))?;
         let (firewall, previous_backend) =
             Firewall::find(&names, config.firewall, &config.state_dir).await?;
-        let (netlink, strict) = (link::connect()?, link::connect_strict()?);
+        let netlink = link::connect()?;
         let antispoof = Antispoof::new(config.load_classifier)?;
         let switch = Switch::new(netlink.clone(), config.load_classifier)?;
         let events = AddressEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?;
@@ -190,6 +197,7 @@ impl Engine {
             coexist: (firewall.kind() == FirewallKind::Nftables).then(coexist),
             names,
             netlink,
+            deletions: link::connect()?,
             antispoof,
             dns_leases: Persisted::open(config.state_dir.join("dns-leases")).into(),
             dns_clients: Mutex::new(DnsClients::open(config.state_dir.join("dns-clients"))),
@@ -207,6 +215,8 @@ impl Engine {
                 next_retry: None,
                 desired: None,
                 next_check: None,
+                route_events: RouteEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?,
+                are_routes_verified: false,
                 families: Vec::new(),
                 has_rules: true,
                 is_forwarding: false,
@@ -233,7 +243,7 @@ impl Engine {
         tokio::spawn(reachability::run(engine.clone(), known.clone()));
         tokio::spawn(reachability::path_mtu::run(engine.clone(), known));
         tokio::spawn(conntrack_limit::run(engine.clone()));
-        tokio::spawn(switch_ports::run(engine.clone(), events, strict));
+        tokio::spawn(switch_ports::run(engine.clone(), events));
         Ok(engine)
     }
 
@@ -346,6 +356,7 @@ impl Engine {
         self.apply_rules(&mut applied, &views).await?;
         applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
+        applied.are_routes_verified = false;
         self.report_encryption(&applied);
         self.shared.applied_networks.send_replace(networks);
         applied.is_forwarding =

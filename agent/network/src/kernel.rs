@@ -9,6 +9,7 @@ pub(crate) mod link;
 pub(crate) mod namespace;
 pub(crate) mod netlink;
 pub(crate) mod port_owner;
+pub(crate) mod route_events;
 pub(crate) mod rtnl;
 pub(crate) mod subprocess;
 pub(crate) mod sysctl;

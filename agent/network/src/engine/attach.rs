@@ -114,6 +114,7 @@ impl Engine {
         // A concurrent network removal would have missed the new interfaces.
         let attached = attached.and(self.require_networks(requests, Duration::ZERO).await);
         match &attached {
+            Ok(()) if plan.removed.is_empty() => {}
             Ok(()) => {
                 let remaining = [plan.kept.as_slice(), plan.new.as_slice()].concat();
                 fs::write(&path, interface_state::serialize(&remaining))
@@ -333,7 +334,7 @@ impl Engine {
         if detaching.contains_key(container) {
             return Ok(());
         }
-        let netlink = self.shared.netlink.clone();
+        let netlink = self.shared.deletions.clone();
         let id = container.to_owned();
         let work = tokio::spawn(async move {
             for device in interfaces {

@@ -94,7 +94,12 @@ impl Engine {
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
             return;
         };
-        match self.repair_container_routes(&desired).await {
+        if !applied.route_events.take() && applied.are_routes_verified {
+            return;
+        }
+        let repaired = self.repair_container_routes(&desired).await;
+        applied.are_routes_verified = repaired.is_ok();
+        match repaired {
             Ok(false) => {}
             Ok(true) => {
                 tracing::warn!("restored routes to containers that were removed externally")

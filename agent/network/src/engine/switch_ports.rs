@@ -27,10 +27,12 @@ pub(super) struct SwitchState {
 }
 
 /// Keeps the switch up to date. Never returns.
-pub(super) async fn run(engine: Engine, events: AddressEvents, strict: Handle) {
+pub(super) async fn run(engine: Engine, events: AddressEvents) {
+    // The connection has its own thread, so it is opened only for the first router.
+    let mut strict = None;
     loop {
         let _ = tokio::time::timeout(MAX_UPDATE_INTERVAL, events.changed()).await;
-        if let Err(error) = engine.update_switch(&strict).await {
+        if let Err(error) = engine.update_switch(&mut strict).await {
             tracing::warn!(%error, "cannot update floating addresses");
         }
         tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
@@ -84,12 +86,18 @@ impl Engine {
         Ok(anchor)
     }
 
-    async fn update_switch(&self, strict: &Handle) -> Result<(), NetworkError> {
+    async fn update_switch(&self, strict: &mut Option<Handle>) -> Result<(), NetworkError> {
         let Some(desired) = self.shared.applied.lock().await.desired.clone() else { return Ok(()) };
         let mut saved = self.shared.switch_state.lock().await;
-        if saved.get().ports.is_empty() {
+        let SwitchState { anchor, ports } = saved.get();
+        let has_routers = ports.values().any(|port| port.is_router);
+        if ports.is_empty() || !has_routers && *anchor == link::index(&self.shared.names.anchor())? {
             return Ok(());
         }
+        let strict = match strict {
+            Some(strict) => &*strict,
+            None => &*strict.insert(link::connect_strict()?),
+        };
         let mut state = saved.get().clone();
         let anchor = self.follow_anchor(&mut state).await?;
         let mut configured = BTreeMap::new();

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::error::NetworkError;
 use crate::firewall::{iptables, nft};
+use crate::kernel::netlink::NetfilterConnection;
 use crate::model::firewall::Family;
 use crate::model::name::InstanceNames;
 
@@ -38,6 +39,7 @@ const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 pub(crate) struct Coexist {
     names: InstanceNames,
     additions: Vec<AcceptChain>,
+    connection: NetfilterConnection,
     /// The nftables ruleset generation at the last check that needed no changes.
     generation: Option<u32>,
     next_check: Option<Instant>,
@@ -57,6 +59,7 @@ impl Coexist {
         Self {
             names: names.clone(),
             additions: host_iptables::accept_chains(names),
+            connection: NetfilterConnection::default(),
             generation: None,
             next_check: None,
             warned: BTreeSet::new(),
@@ -67,7 +70,7 @@ impl Coexist {
     /// rules. If no rules have changed, this costs one system call and two small file reads.
     pub(crate) async fn check(&mut self, families: &[Family]) {
         let begin = Instant::now();
-        let now = nft::generation().ok();
+        let now = self.connection.with_socket(nft::generation).ok();
         let is_known =
             now.is_some() && now == self.generation && !FAMILIES.into_iter().any(has_legacy);
         if is_known || self.next_check.is_some_and(|next| begin < next) {

@@ -13,7 +13,6 @@ use crate::model::firewall::Family;
 
 pub(crate) use driver::Nft;
 pub(crate) use generation::generation;
-use set_elements::{Connection, Set};
 
 /// Checks that `nft` is installed and that the kernel supports nftables.
 async fn check() -> Result<(), NetworkError> {

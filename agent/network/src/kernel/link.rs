@@ -115,6 +115,11 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
 pub(crate) fn invalid_peer_addresses(
     addresses: impl IntoIterator<Item = Ipv4Addr>,
 ) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
+    let mut addresses = addresses.into_iter().peekable();
+    // Listing the host's addresses also lists every container's interface.
+    if addresses.peek().is_none() {
+        return Ok(BTreeSet::new());
+    }
     let mut own = BTreeSet::new();
     for one in rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)? {
         let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
@@ -127,7 +132,7 @@ pub(crate) fn invalid_peer_addresses(
         let all = address.is_multicast() || address.is_broadcast();
         all || address.is_loopback() || address.octets()[0] == 0 || own.contains(address)
     };
-    Ok(addresses.into_iter().filter(is_invalid).collect())
+    Ok(addresses.filter(is_invalid).collect())
 }
 
 /// Returns the host's non-loopback addresses.

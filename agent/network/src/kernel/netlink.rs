@@ -25,6 +25,25 @@ pub(crate) fn netfilter_socket() -> io::Result<Socket> {
     Ok(socket)
 }
 
+/// A netfilter socket that stays open between requests. Closing any netfilter socket blocks until the
+/// kernel has freed the nftables objects that were just deleted, which takes about 15 ms.
+#[derive(Debug, Default)]
+pub(crate) struct NetfilterConnection(Option<Socket>);
+
+impl NetfilterConnection {
+    /// Runs `exchange` on the socket, which is opened on first use.
+    pub(crate) fn with_socket<T>(
+        &mut self,
+        exchange: impl FnOnce(&Socket) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let socket = self.0.take().map_or_else(netfilter_socket, Ok)?;
+        // Drop the socket on error, because it may hold unread responses.
+        let result = exchange(&socket)?;
+        self.0 = Some(socket);
+        Ok(result)
+    }
+}
+
 /// Serializes a header, a message or attributes.
 pub(crate) fn encode(value: &impl Emitable) -> Vec<u8> {
     let mut bytes = vec![0; value.buffer_len()];

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{generation, list};
+use crate::kernel::netlink::NetfilterConnection;
 use crate::model::firewall::Family;
 
 /// Ratio of the pause after listing the tables to the listing's duration, which can be seconds.
@@ -11,6 +12,7 @@ const PAUSE_FACTOR: u32 = 20;
 /// Baseline of the applied rules, for drift detection.
 #[derive(Debug, Default)]
 pub(super) struct DriftDetector {
+    connection: NetfilterConnection,
     /// Ruleset generation at which the tables were last known to be intact.
     generation: Option<u32>,
     /// Listing of the intact tables, or `None` if not captured yet.
@@ -22,7 +24,7 @@ pub(super) struct DriftDetector {
 impl DriftDetector {
     /// Resets the baseline after the engine has changed the rules.
     pub(super) fn reset(&mut self) {
-        self.generation = generation().ok();
+        self.generation = self.current_generation();
         self.listing = None;
     }
 
@@ -35,14 +37,14 @@ impl DriftDetector {
     }
 
     /// Returns the host's current ruleset generation.
-    pub(super) fn current_generation() -> Option<u32> {
-        generation().ok()
+    pub(super) fn current_generation(&mut self) -> Option<u32> {
+        self.connection.with_socket(generation).ok()
     }
 
     /// Returns whether the tables may have been modified externally. Costs only one netlink request
     /// if no rules on the host have changed.
     pub(super) async fn has_drifted(&mut self, table: &str, families: &[Family]) -> bool {
-        let Ok(now) = generation() else { return false };
+        let Some(now) = self.current_generation() else { return false };
         let untouched = self.generation == Some(now);
         let begin = Instant::now();
         let is_paused = self.next_capture.is_some_and(|until| begin < until);
@@ -58,7 +60,7 @@ impl DriftDetector {
         self.next_capture =
             Some(begin + begin.elapsed().min(Duration::from_secs(10)) * PAUSE_FACTOR);
         // The listing is valid only if the generation did not change while it was read.
-        let is_current = generation().is_ok_and(|then| then == now);
+        let is_current = self.current_generation() == Some(now);
         if listing.is_some() && is_current && (untouched || listing == self.listing) {
             self.generation = Some(now);
             self.listing = listing;

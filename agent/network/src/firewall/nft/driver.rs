@@ -2,11 +2,13 @@
 
 use crate::error::NetworkError;
 use crate::firewall::nft::ruleset::{self, Rules};
+use crate::kernel::netlink::NetfilterConnection;
 use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name::InstanceNames;
 
 use super::drift::DriftDetector;
-use super::{Connection, Set, apply, check, delete_tables};
+use super::set_elements::{self, Set};
+use super::{apply, check, delete_tables};
 
 /// The nftables firewall backend.
 pub(crate) struct Nft {
@@ -14,14 +16,14 @@ pub(crate) struct Nft {
     /// The applied rules. `None` until the first apply, although a table from a previous run may
     /// exist.
     rules: Option<Rules>,
-    elements: Connection,
+    elements: NetfilterConnection,
     drift: DriftDetector,
 }
 
 impl Nft {
     pub(crate) async fn open(names: InstanceNames) -> Result<Self, NetworkError> {
         check().await?;
-        let (elements, drift) = (Connection::default(), DriftDetector::default());
+        let (elements, drift) = (NetfilterConnection::default(), DriftDetector::default());
         Ok(Self { names, rules: None, elements, drift })
     }
 
@@ -75,7 +77,7 @@ impl Nft {
             let set = Set { table, name: ruleset::HAIRPIN_SET, family: now.family };
             let (out, into) = (keys(before, now), keys(now, before));
             if !out.is_empty() || !into.is_empty() {
-                let changed = self.elements.change(set, &out, &into);
+                let changed = self.elements.with_socket(|socket| set_elements::change(socket, set, &out, &into));
                 changed.map_err(|error| NetworkError::Nft(error.to_string()))?;
             }
         }
@@ -101,7 +103,7 @@ impl Nft {
         let (table, families) = (self.names.table(), rules.families());
         let mut restored = Ok(false);
         if self.drift.has_drifted(&table, &families).await {
-            let before = DriftDetector::current_generation();
+            let before = self.drift.current_generation();
             restored = apply(&rules.script()).await.map(|()| true);
             // After a failure, a new generation can only be another process's transaction.
             self.drift.reset_since(before.filter(|_| restored.is_ok()));

@@ -5,8 +5,9 @@ use std::io;
 
 use netlink_packet_core::{NlasIterator, Parseable};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage, NfTablesMessage};
+use netlink_sys::Socket;
 
-use crate::kernel::netlink::{count_acks, frames, netfilter_request, netfilter_socket, receive};
+use crate::kernel::netlink::{count_acks, frames, netfilter_request, receive};
 
 /// Size of `struct nfgenmsg` in bytes.
 const NETFILTER_HEADER_LEN: usize = 4;
@@ -16,11 +17,10 @@ const NETFILTER_HEADER_LEN: usize = 4;
 /// # Errors
 ///
 /// Returns an error if the netlink request fails.
-pub(crate) fn generation() -> io::Result<u32> {
-    let socket = netfilter_socket()?;
+pub(crate) fn generation(socket: &Socket) -> io::Result<u32> {
     let message = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
     socket.send(&netfilter_request(0, 0, 0, message), 0)?;
-    let response = receive(&socket)?;
+    let response = receive(socket)?;
     count_acks(&response)?;
     // Parse the attributes separately: the thread name among them need not be valid UTF-8.
     let payload = frames(&response).find_map(|frame| frame.payload().get(NETFILTER_HEADER_LEN..));

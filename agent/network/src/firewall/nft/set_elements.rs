@@ -12,16 +12,11 @@ use netlink_packet_netfilter::nftables::{
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_sys::Socket;
 
-use crate::kernel::netlink::{count_acks, netfilter_request, netfilter_socket, receive};
+use crate::kernel::netlink::{count_acks, netfilter_request, receive};
 use crate::model::firewall::Family;
 
 /// Maximum number of elements per message, because attribute lengths have 16 bits.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 1000;
-
-/// A persistent netlink socket. Closing it blocks until the kernel has freed deleted elements,
-/// which takes longer than the rest of a container start.
-#[derive(Default)]
-pub(crate) struct Connection(Option<Socket>);
 
 /// Identifier of an nftables set.
 #[derive(Debug, Clone, Copy)]
@@ -31,33 +26,15 @@ pub(crate) struct Set<'a> {
     pub(crate) family: Family,
 }
 
-impl Connection {
-    /// Atomically removes and adds set elements. Elements are raw keys, with each part of a
-    /// concatenation padded to four bytes.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the kernel rejects the batch, for example because the set or an element
-    /// to remove does not exist. The set is then unchanged.
-    pub(crate) fn change(
-        &mut self,
-        set: Set<'_>,
-        remove: &[Vec<u8>],
-        add: &[Vec<u8>],
-    ) -> io::Result<()> {
-        let mut socket = match self.0.take() {
-            Some(socket) => socket,
-            None => netfilter_socket()?,
-        };
-        // Drop the socket on error, because it may hold unread responses.
-        change(&mut socket, set, remove, add)?;
-        self.0 = Some(socket);
-        Ok(())
-    }
-}
-
-fn change(
-    socket: &mut Socket,
+/// Atomically removes and adds set elements. Elements are raw keys, with each part of a concatenation
+/// padded to four bytes.
+///
+/// # Errors
+///
+/// Returns an error if the kernel rejects the batch, for example because the set or an element to
+/// remove does not exist. The set is then unchanged.
+pub(super) fn change(
+    socket: &Socket,
     set: Set<'_>,
     remove: &[Vec<u8>],
     add: &[Vec<u8>],

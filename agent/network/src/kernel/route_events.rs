@@ -1,0 +1,43 @@
+//! Detects changes to the host's routing without listing its routes (rtnetlink(7)).
+
+use std::io;
+
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc;
+
+use crate::kernel::netlink;
+
+/// Links and addresses are included because IPv4 routes vanish with them without a notification.
+const GROUPS: [u32; 7] = [
+    libc::RTNLGRP_LINK,
+    libc::RTNLGRP_IPV4_IFADDR,
+    libc::RTNLGRP_IPV6_IFADDR,
+    libc::RTNLGRP_IPV4_ROUTE,
+    libc::RTNLGRP_IPV6_ROUTE,
+    libc::RTNLGRP_IPV4_NETCONF,
+    libc::RTNLGRP_IPV6_NETCONF,
+];
+/// Maximum number of notifications to discard at once, because they may never stop arriving.
+const MAX_EVENTS: usize = 1024;
+
+/// A subscription to changes of the host's interfaces, addresses, routes and forwarding sysctls.
+pub(crate) struct RouteEvents(Socket);
+
+impl RouteEvents {
+    pub(crate) fn subscribe() -> io::Result<Self> {
+        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        socket.bind_auto()?;
+        socket.set_non_blocking(true)?;
+        GROUPS.into_iter().try_for_each(|group| socket.add_membership(group))?;
+        Ok(Self(socket))
+    }
+
+    /// Returns whether anything may have changed since the last call. An overflow counts as a change.
+    pub(crate) fn take(&self) -> bool {
+        let is_drained = || {
+            netlink::receive(&self.0).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        };
+        (0..MAX_EVENTS).take_while(|_| !is_drained()).count() > 0
+    }
+}
