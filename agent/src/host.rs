@@ -13,8 +13,8 @@ pub(crate) mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
 
+pub(crate) use shoal_files::kernel_file::read_lossy;
 use shoal_image::Platform;
 use shoal_proto::v1::{GenericResource, NodeDescription, Resources};
 
@@ -95,12 +95,6 @@ fn variant(architecture: &str, cpuinfo: &str) -> Option<String> {
         _ => return None,
     };
     (!number.is_empty()).then(|| format!("v{number}"))
-}
-
-/// Reads a hand-edited host file, tolerating invalid UTF-8. Returns an empty string if it is
-/// unreadable.
-pub(crate) fn read_lossy(path: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 fn read_trimmed(path: &str) -> String {

@@ -17,6 +17,7 @@ pub mod device;
 pub mod free_space;
 #[cfg(target_os = "linux")]
 pub mod fsync;
+pub mod kernel_file;
 #[cfg(target_os = "linux")]
 pub mod mirror;
 #[cfg(target_os = "linux")]

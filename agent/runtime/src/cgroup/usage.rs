@@ -1,7 +1,8 @@
 //! Reads a container's resource usage from its cgroups.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+
+use shoal_files::kernel_file::read_lossy;
 
 use super::Hierarchy;
 
@@ -66,14 +67,14 @@ pub(super) fn read(paths: &[(Hierarchy, PathBuf)]) -> Usage {
 }
 
 fn number(path: &Path, file: &str) -> u64 {
-    let text = fs::read_to_string(path.join(file)).unwrap_or_default();
+    let text = read_lossy(path.join(file));
     // "max" fails to parse and becomes 0, meaning unlimited.
     text.trim().parse().unwrap_or(0)
 }
 
 /// Reads values from a file of `name value` lines.
 fn fields<const N: usize>(path: &Path, file: &str, names: [&str; N]) -> [u64; N] {
-    let text = fs::read_to_string(path.join(file)).unwrap_or_default();
+    let text = read_lossy(path.join(file));
     names.map(|name| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
@@ -101,8 +102,8 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
             usage.pids_limit = number(path, "pids.max");
         }
         "blkio" => {
-            let text = fs::read_to_string(path.join("blkio.throttle.io_service_bytes"));
-            for line in text.unwrap_or_default().lines() {
+            let text = read_lossy(path.join("blkio.throttle.io_service_bytes"));
+            for line in text.lines() {
                 let mut fields = line.split(' ');
                 let (Some(device), Some(kind), Some(count)) =
                     (fields.next(), fields.next(), fields.next())
@@ -142,7 +143,7 @@ fn v2(path: &Path, usage: &mut Usage) {
     usage.memory_limit = number(path, "memory.max");
     usage.pids = number(path, "pids.current");
     usage.pids_limit = number(path, "pids.max");
-    let text = fs::read_to_string(path.join("io.stat")).unwrap_or_default();
+    let text = read_lossy(path.join("io.stat"));
     for line in text.lines() {
         let Some((device, counts)) = line.split_once(' ') else { continue };
         for (name, count) in counts.split(' ').filter_map(|part| part.split_once('=')) {
