@@ -42,7 +42,7 @@ pub use stat::PathStat;
 use crate::error::{Context, SetupError};
 use crate::init::enter_user_namespace;
 use crate::init::masked_paths::hide;
-use crate::init::mounts::{bind, mount_overlay, mount_root};
+use crate::init::mounts::{bind, clear_volatile_marker, mount_overlay, mount_root};
 use crate::init::nested_mounts::MountTracker;
 use crate::init_config::{IdRange, Rootfs};
 use crate::launch::user_namespace;
@@ -371,6 +371,7 @@ fn mount_stopped(
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
     if bare {
+        clear_volatile_marker(&files.rootfs);
         return mount_overlay(at, &files.rootfs).map(|()| None);
     }
     let user = files.users.map(|ids| user_namespace::create(ids, 0)).transpose()?;

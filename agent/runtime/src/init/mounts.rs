@@ -163,6 +163,7 @@ pub(crate) fn mount_root(
     mapped: &Path,
     users: Option<(IdRange, BorrowedFd<'_>)>,
 ) -> Result<Root, SetupError> {
+    clear_volatile_marker(rootfs);
     match users {
         Some((ids, user)) => {
             let mapped = idmap::map_layers(rootfs, mapped, user)?;
@@ -175,6 +176,14 @@ pub(crate) fn mount_root(
     Ok(root.with_users(users.map(|(ids, _)| ids)))
 }
 
+/// Removes the marker with which a volatile mount prevents the next mount. It guards against using
+/// the layer after a host crash, but volatile layers are discarded then.
+pub(crate) fn clear_volatile_marker(rootfs: &Rootfs) {
+    let Rootfs::Overlay { work, .. } = rootfs;
+    // If a marker remains, the mount reports the error.
+    let _ = shoal_files::remove_tree(&work.join("work/incompat"));
+}
+
 pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupError> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     // Override the kernel defaults so that the upper directory holds all changes, as diff and
@@ -185,9 +194,6 @@ pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupErr
     if *is_volatile {
         writable += ",volatile";
     }
-    // A volatile mount leaves a marker that prevents the next mount. Such layers are discarded after
-    // a host crash, so the marker is not needed. If it cannot be removed, the mount fails.
-    let _ = shoal_files::remove_tree(&work.join("work/incompat"));
     mount_layers(root, lower, &writable)
 }
 
