@@ -55,8 +55,9 @@ pub(crate) struct FlowCleaner {
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
-    /// Held while the flows of exited containers are deleted.
-    cleanup_lock: Mutex<()>,
+    /// Held while the flows of exited containers are deleted. The socket stays open, because closing
+    /// it right after a firewall change blocks for about 15 ms.
+    cleanup_lock: Mutex<Option<Conntrack>>,
     /// Set after warning that the kernel cannot abort connections.
     warned: OnceLock<()>,
 }
@@ -316,7 +317,7 @@ impl FlowCleaner {
     }
 
     fn delete_exited(&self) -> io::Result<usize> {
-        let _guard = self.shared.cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut socket = self.shared.cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let exited = self.state().exited.clone();
         let peers = exited.iter().filter(|address| self.state().is_on_network(address));
         if let Err(error) = sockets::abort(&peers.copied().collect()) {
@@ -324,13 +325,19 @@ impl FlowCleaner {
                 tracing::warn!(%error, "cannot abort the host's connections to exited containers");
             });
         }
-        let deleted = delete_all_for(&exited);
+        let deleted = socket.take().map_or_else(Conntrack::open, Ok).and_then(|conntrack| {
+            // After an error, the socket may hold unread responses.
+            delete_all_for(&conntrack, &exited).inspect(|_| *socket = Some(conntrack))
+        });
         // Do not retry after a failure, because the addresses may have new owners by then.
         self.state().exited.retain(|address| !exited.contains(address));
         deleted
     }
 
     fn delete_stale(&self, scan: &ScanScope) -> io::Result<usize> {
+        if scan.is_none() {
+            return Ok(0);
+        }
         let conntrack = Conntrack::open()?;
         if *scan == ScanScope::All {
             let addresses = crate::kernel::link::host_addresses().map_err(io::Error::other)?;
@@ -413,8 +420,10 @@ fn dump_filters(
 }
 
 /// Deletes all flows from or to these addresses and returns their number.
-fn delete_all_for(exited: &BTreeSet<IpAddr>) -> io::Result<usize> {
-    let conntrack = Conntrack::open()?;
+fn delete_all_for(conntrack: &Conntrack, exited: &BTreeSet<IpAddr>) -> io::Result<usize> {
+    if TableUsage::read().is_some_and(|table| table.used == 0) {
+        return Ok(0);
+    }
     let mut found = Vec::new();
     for family in [Family::V4, Family::V6] {
         for which in dump_filters(family, exited, &[FlowFilter::From, FlowFilter::To]) {

@@ -124,8 +124,8 @@ impl TableUsage {
     pub(crate) fn read() -> Option<Self> {
         let read = |name: &str| {
             let text =
-                std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
-            text.ok()?.trim().parse().ok()
+                shoal_files::kernel_file::read_lossy(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
+            text.trim().parse().ok()
         };
         Some(Self { used: read("count")?, size: read("max")? })
     }
