@@ -115,39 +115,39 @@ enum Command {
     DockerEnv(docker_env::DockerEnv),
     /// Manage where alerts are sent
     #[command(subcommand)]
-    Notify(notify::Command),
+    Notify(LazyArgs<notify::Command>),
     /// Manage the cluster
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(LazyArgs<cluster::Command>),
     /// Manage connections to remote clusters
     #[command(subcommand)]
-    Context(context::Command),
+    Context(LazyArgs<context::Command>),
     #[command(hide = true)]
     DialStdio(dial_stdio::DialStdio),
     /// Manage nodes
     #[command(subcommand)]
-    Node(node::Command),
+    Node(LazyArgs<node::Command>),
     /// Manage stacks (services deployed from a compose file)
     #[command(subcommand)]
-    Stack(stack::Command),
+    Stack(LazyArgs<stack::Command>),
     /// Manage services
     #[command(subcommand)]
-    Service(service::Command),
+    Service(LazyArgs<service::Command>),
     /// Manage secrets
     #[command(subcommand)]
-    Secret(secret::Command),
+    Secret(LazyArgs<secret::Command>),
     /// Manage configs
     #[command(subcommand)]
-    Config(config::Command),
+    Config(LazyArgs<config::Command>),
     /// Manage networks
     #[command(subcommand)]
-    Network(network::Command),
+    Network(LazyArgs<network::Command>),
     /// Manage volumes on this node
     #[command(subcommand)]
-    Volume(volume::Command),
+    Volume(LazyArgs<volume::Command>),
     /// Manage images on this node
     #[command(subcommand)]
-    Image(image::Command),
+    Image(LazyArgs<image::Command>),
     /// List images on this node (alias for "ctl image ls")
     Images(image::Ls),
     /// Remove images from this node (alias for "ctl image rm")
@@ -159,7 +159,7 @@ enum Command {
     Build(LazyArgs<build::Build>),
     /// Manage builds and the build cache
     #[command(subcommand)]
-    Builder(build::Builder),
+    Builder(LazyArgs<build::Builder>),
     /// Show the history of an image (alias for "ctl image history")
     History(image::history::History),
     /// Save images to a tar archive (alias for "ctl image save")
@@ -168,27 +168,27 @@ enum Command {
     Load(image::archive::Load),
     /// Show and reclaim disk space on this node
     #[command(subcommand)]
-    System(system::Command),
+    System(LazyArgs<system::Command>),
     /// Download an image from a registry (alias for "ctl image pull")
     Pull(image::pull::Pull),
     /// Upload an image to a registry (alias for "ctl image push")
     Push(image::push::Push),
     /// Join images for different platforms into one image
     #[command(subcommand)]
-    Manifest(manifest::Command),
+    Manifest(LazyArgs<manifest::Command>),
     /// Manage HTTP and HTTPS routes and their certificates
     #[command(subcommand)]
-    Ingress(ingress::Command),
+    Ingress(LazyArgs<ingress::Command>),
     /// Manage the built-in registry and its users
     #[command(subcommand)]
-    Registry(registry::Command),
+    Registry(LazyArgs<registry::Command>),
     /// Serve the web dashboard on this machine and print a login link
     Dashboard(dashboard::Dashboard),
     /// Forward local TCP ports to a service or container
     PortForward(port_forward::PortForward),
     /// Manage API tokens
     #[command(subcommand)]
-    Token(token::Command),
+    Token(LazyArgs<token::Command>),
     /// Log in to a registry
     Login(login::Login),
     /// Log out from a registry
@@ -197,7 +197,7 @@ enum Command {
     Events(events::Events),
     /// Manage standalone containers on this node
     #[command(subcommand)]
-    Container(container::Command),
+    Container(LazyArgs<container::Command>),
     #[command(flatten)]
     Alone(container::Command),
     Completion(completion::Completion),
@@ -248,8 +248,8 @@ impl Command {
     /// because 1 could be the container's exit code.
     fn startup_exit_code(&self) -> u8 {
         match self {
-            Self::Alone(container::Command::Run(_))
-            | Self::Container(container::Command::Run(_)) => 125,
+            Self::Alone(container::Command::Run(_)) => 125,
+            Self::Container(command) if matches!(*command.0, container::Command::Run(_)) => 125,
             _ => 1,
         }
     }
@@ -259,7 +259,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     // These commands work without an agent.
     match &cli.command {
         Command::Version(args) => return info::version(&cli.connection, args).await,
-        Command::Context(command) => return context::run(command, &cli.connection),
+        Command::Context(command) => return context::run(&command.0, &cli.connection),
         Command::DockerEnv(args) => return args.run(&cli.connection).map(|()| ExitCode::SUCCESS),
         Command::DialStdio(args) => return args.run().await,
         Command::Completion(args) => return args.run().map(|()| ExitCode::SUCCESS),
@@ -267,13 +267,15 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             return args.run(&cli.connection).await.map(|()| ExitCode::SUCCESS);
         }
         Command::Manual(args) => return man_pages::manual(args).map(|()| ExitCode::SUCCESS),
-        Command::Stack(stack::Command::Config(config)) => {
-            return config.run().map(|()| ExitCode::SUCCESS);
+        Command::Stack(command) => {
+            if let stack::Command::Config(config) = &*command.0 {
+                return config.run().map(|()| ExitCode::SUCCESS);
+            }
         }
         _ => {}
     }
     let load = match &cli.command {
-        Command::Stack(command) => command.load()?,
+        Command::Stack(command) => command.0.load()?,
         _ => None,
     };
     let mut client = match cli.connection.connect(ReadConsistency { stale: cli.stale }).await {
@@ -317,43 +319,44 @@ async fn dispatch(
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),
         Command::Info(args) => info::info(client, &args).await,
         Command::Status(args) => status::run(client, &args).await,
-        Command::Notify(command) => notify::run(client, command).await,
-        Command::Cluster(command) => cluster::run(client, command).await,
-        Command::Node(command) => node::run(client, command).await,
-        Command::Stack(command) => stack::run(client, command, load).await,
-        Command::Service(command) => service::run(client, command).await,
-        Command::Secret(command) => secret::run(client, command).await,
-        Command::Config(command) => config::run(client, command).await,
-        Command::Network(command) => network::run(client, command).await,
-        Command::Volume(command) => volume::run(client, command).await,
-        Command::Image(command) => image::run(client, command).await,
+        Command::Notify(command) => notify::run(client, *command.0).await,
+        Command::Cluster(command) => cluster::run(client, *command.0).await,
+        Command::Node(command) => node::run(client, *command.0).await,
+        Command::Stack(command) => stack::run(client, *command.0, load).await,
+        Command::Service(command) => service::run(client, *command.0).await,
+        Command::Secret(command) => secret::run(client, *command.0).await,
+        Command::Config(command) => config::run(client, *command.0).await,
+        Command::Network(command) => network::run(client, *command.0).await,
+        Command::Volume(command) => volume::run(client, *command.0).await,
+        Command::Image(command) => image::run(client, *command.0).await,
         Command::Images(args) => image::ls(client, args).await,
         Command::Rmi(args) => image::rm(client, args).await,
         Command::Import(args) => image::import::run(client, *args).await,
         Command::Tag(args) => image::tag(client, args).await,
         Command::Build(args) => build::run(client, *args.0).await,
-        Command::Builder(command) => build::builder(client, command).await,
+        Command::Builder(command) => build::builder(client, *command.0).await,
         Command::History(args) => image::history::run(client, args).await,
         Command::Save(args) => image::archive::save(client, args).await,
         Command::Load(args) => image::archive::load(client, args).await,
         Command::Pull(args) => image::pull::run(client, args).await,
         Command::Push(args) => image::push::run(client, args).await,
-        Command::Manifest(command) => manifest::run(client, command).await,
-        Command::Ingress(command) => ingress::run(client, command).await,
-        Command::Registry(command) => registry::run(client, command).await,
+        Command::Manifest(command) => manifest::run(client, *command.0).await,
+        Command::Ingress(command) => ingress::run(client, *command.0).await,
+        Command::Registry(command) => registry::run(client, *command.0).await,
         Command::Dashboard(args) => dashboard::run(client, args).await,
         Command::PortForward(args) => port_forward::run(client, args).await,
-        Command::Token(command) => token::run(client, command).await,
+        Command::Token(command) => token::run(client, *command.0).await,
         Command::Login(args) => login::login(client, args).await,
         Command::Logout(args) => login::logout(client, args).await,
-        Command::System(command) => system::run(client, command).await,
+        Command::System(command) => system::run(client, *command.0).await,
         Command::Events(args) => events::run(client, args).await,
-        Command::Container(container::Command::Inspect(args)) => {
-            args.run(client, Some(inspect::Kind::Container)).await
-        }
-        Command::Container(command) | Command::Alone(command) => {
-            container::run(client, command).await
-        }
+        Command::Container(command) => match *command.0 {
+            container::Command::Inspect(args) => {
+                args.run(client, Some(inspect::Kind::Container)).await
+            }
+            command => container::run(client, command).await,
+        },
+        Command::Alone(command) => container::run(client, command).await,
     }
 }
 

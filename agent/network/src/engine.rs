@@ -215,7 +215,8 @@ impl Engine {
                 next_retry: None,
                 desired: None,
                 next_check: None,
-                route_events: RouteEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?,
+                route_events: RouteEvents::subscribe()
+                    .map_err(NetworkError::io("netlink".as_ref()))?,
                 are_routes_verified: false,
                 families: Vec::new(),
                 has_rules: true,

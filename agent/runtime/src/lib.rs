@@ -53,7 +53,9 @@ pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sandbox::{SandboxAccess, SandboxCommand, SandboxProcess};
-pub use sys::{configure_heap, trim_heap, load_classifier, refuse_descriptors, unacknowledged_bytes};
+pub use sys::{
+    configure_heap, load_classifier, refuse_descriptors, trim_heap, unacknowledged_bytes,
+};
 
 /// Validates a seccomp profile.
 ///

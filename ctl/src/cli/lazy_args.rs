@@ -1,10 +1,11 @@
-//! Lazy argument definitions for commands with very many options. Building them would double the
-//! run time of a short command, so they are built only for the invoked command or for help.
+//! Lazy argument definitions for command groups and commands with very many options. Building them
+//! would double the run time of a short command, so they are built only for the invoked command or
+//! for help.
 
 use std::cell::RefCell;
 use std::ffi::OsString;
 
-use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Id};
+use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Id, Subcommand};
 
 thread_local! {
     /// The command line, set while the command tree is being built for it.
@@ -19,7 +20,12 @@ pub(crate) fn build_for(words: &[OsString], build: impl FnOnce() -> Command) -> 
     command
 }
 
-/// Arguments that are added to their command only when needed.
+fn is_needed(command: &Command) -> bool {
+    let is_named = |words: &Vec<OsString>| words.iter().any(|word| word == command.get_name());
+    COMMAND_LINE.with_borrow(|words| words.as_ref().is_none_or(is_named))
+}
+
+/// Arguments or subcommands that are added to their command only when needed.
 #[derive(Debug)]
 pub(crate) struct LazyArgs<T>(pub(crate) Box<T>);
 
@@ -29,15 +35,25 @@ impl<T: Args> Args for LazyArgs<T> {
     }
 
     fn augment_args(command: Command) -> Command {
-        let is_named = |words: &Vec<OsString>| words.iter().any(|word| word == command.get_name());
-        match COMMAND_LINE.with_borrow(|words| words.as_ref().is_none_or(is_named)) {
-            true => T::augment_args(command),
-            false => command,
-        }
+        if is_needed(&command) { T::augment_args(command) } else { command }
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         T::augment_args_for_update(command)
+    }
+}
+
+impl<T: Subcommand> Subcommand for LazyArgs<T> {
+    fn augment_subcommands(command: Command) -> Command {
+        if is_needed(&command) { T::augment_subcommands(command) } else { command }
+    }
+
+    fn augment_subcommands_for_update(command: Command) -> Command {
+        T::augment_subcommands_for_update(command)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        T::has_subcommand(name)
     }
 }
 
@@ -63,6 +79,17 @@ mod tests {
     use crate::command::Cli;
 
     #[test]
+    fn builds_only_the_invoked_group() {
+        let root = build_for(&["ctl", "node", "ls"].map(OsString::from), Cli::command);
+        let groups = root.get_subcommands().filter(|command| command.has_subcommands());
+        let names: Vec<_> = groups.map(Command::get_name).collect();
+        assert!(names.contains(&"node") && !names.contains(&"service"), "{names:?}");
+        for group in Cli::command().get_subcommands().filter(|command| command.has_subcommands()) {
+            assert_eq!(group.get_all_aliases().count(), 0, "an alias would not build {group}");
+        }
+    }
+
+    #[test]
     fn builds_options_only_for_invoked_command_or_help() {
         let has_options = |root: Command, path: [&str; 2]| {
             let matches =
@@ -75,7 +102,7 @@ mod tests {
         for path in [["service", "create"], ["service", "update"], ["container", "run"]] {
             let words = ["ctl", path[0], path[1]].map(OsString::from);
             assert!(has_options(build_for(&words, Cli::command), path));
-            let words = ["ctl", "ps"].map(OsString::from);
+            let words = ["ctl", path[0], "ps"].map(OsString::from);
             assert!(!has_options(build_for(&words, Cli::command), path));
             assert!(has_options(Cli::command(), path));
         }

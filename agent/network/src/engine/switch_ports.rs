@@ -91,7 +91,8 @@ impl Engine {
         let mut saved = self.shared.switch_state.lock().await;
         let SwitchState { anchor, ports } = saved.get();
         let has_routers = ports.values().any(|port| port.is_router);
-        if ports.is_empty() || !has_routers && *anchor == link::index(&self.shared.names.anchor())? {
+        if ports.is_empty() || !has_routers && *anchor == link::index(&self.shared.names.anchor())?
+        {
             return Ok(());
         }
         let strict = match strict {

@@ -123,8 +123,9 @@ impl TableUsage {
     /// Reads the current usage. Returns `None` if conntrack is not loaded.
     pub(crate) fn read() -> Option<Self> {
         let read = |name: &str| {
-            let text =
-                shoal_files::kernel_file::read_lossy(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
+            let text = shoal_files::kernel_file::read_lossy(format!(
+                "/proc/sys/net/netfilter/nf_conntrack_{name}"
+            ));
             text.trim().parse().ok()
         };
         Some(Self { used: read("count")?, size: read("max")? })

@@ -226,8 +226,14 @@ impl Worker {
         self.status.container_id.clone_from(&self.task.id);
         self.save();
         // Boxing frees the large state of a step when it ends, rather than when the task exits.
-        let pid =
-            Box::pin(container::start(&self.node, &self.task, &self.networks, prepared, &self.desired)).await;
+        let pid = Box::pin(container::start(
+            &self.node,
+            &self.task,
+            &self.networks,
+            prepared,
+            &self.desired,
+        ))
+        .await;
         // Unused volumes must not pin the slot to a node that cannot start it.
         if pid.is_err() && !inherited.were_volumes_used {
             self.status.anonymous_volumes.clear();

@@ -77,7 +77,9 @@ impl Nft {
             let set = Set { table, name: ruleset::HAIRPIN_SET, family: now.family };
             let (out, into) = (keys(before, now), keys(now, before));
             if !out.is_empty() || !into.is_empty() {
-                let changed = self.elements.with_socket(|socket| set_elements::change(socket, set, &out, &into));
+                let changed = self
+                    .elements
+                    .with_socket(|socket| set_elements::change(socket, set, &out, &into));
                 changed.map_err(|error| NetworkError::Nft(error.to_string()))?;
             }
         }
