@@ -3,6 +3,7 @@
 
 mod backup_faults;
 mod docker_builds;
+mod docker_compose;
 mod docker_discovery;
 mod gateways;
 mod grpcurl;

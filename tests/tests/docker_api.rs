@@ -1,7 +1,9 @@
 //! The Docker Engine API, tested with real Docker clients.
 
 pub(crate) mod builds;
+pub(crate) mod containers;
 pub(crate) mod images;
+mod networks;
 mod python;
 mod socket_mount;
 mod streams;

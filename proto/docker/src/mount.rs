@@ -13,6 +13,9 @@ pub enum MountError {
     /// The text has too many fields.
     #[error("{0:?} is not of the form [SOURCE:]TARGET[:OPTIONS]")]
     Syntax(String),
+    /// The volume name has invalid characters.
+    #[error("invalid volume name {0:?}")]
+    VolumeName(String),
     /// The target is relative.
     #[error("mount target {0:?} must be an absolute path")]
     RelativeTarget(String),
@@ -70,6 +73,20 @@ pub fn tmpfs(target: &str, options: &str) -> Result<Mount, MountError> {
     let mut mount = new_mount(MountType::Tmpfs, target)?;
     split_options(options)?.try_for_each(|option| tmpfs::set(&mut mount, option))?;
     Ok(mount)
+}
+
+/// Validates the name of a volume. An empty name stands for an anonymous volume.
+///
+/// # Errors
+/// Fails unless the name is a letter or digit followed by letters, digits and `_.-`.
+pub fn check_volume_name(text: &str) -> Result<(), MountError> {
+    let is_valid =
+        |(index, c): (usize, char)| c.is_ascii_alphanumeric() || (index > 0 && "_.-".contains(c));
+    if text.char_indices().all(is_valid) {
+        Ok(())
+    } else {
+        Err(MountError::VolumeName(text.to_owned()))
+    }
 }
 
 fn new_mount(kind: MountType, target: &str) -> Result<Mount, MountError> {

@@ -175,15 +175,21 @@ impl HostConfig {
         let short = binds.chain(tmpfs).map(|mount| mount.map_err(ApiError::bad_request));
         let mounts: Vec<v1::Mount> =
             short.chain(self.mounts.drain(..).map(Mount::into_proto)).collect::<Result<_>>()?;
-        match mounts
-            .iter()
-            .find(|one| one.r#type() == MountType::Bind && !one.source.starts_with('/'))
-        {
-            Some(v1::Mount { source, .. }) => Err(ApiError::bad_request(format!(
-                "invalid mount path {source:?}: it must be absolute"
-            ))),
-            None => Ok(mounts),
+        for one in &mounts {
+            let source = &one.source;
+            match one.r#type() {
+                MountType::Volume => {
+                    mount::check_volume_name(source).map_err(ApiError::bad_request)?
+                }
+                MountType::Bind if !source.starts_with('/') => {
+                    return Err(ApiError::bad_request(format!(
+                        "invalid mount path {source:?}: it must be absolute"
+                    )));
+                }
+                _ => {}
+            }
         }
+        Ok(mounts)
     }
 
     fn security(&self) -> Result<Vec<String>> {

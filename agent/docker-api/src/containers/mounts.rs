@@ -1,4 +1,4 @@
-//! Converts Docker's `mount.Mount`.
+//! Converts Docker's `mount.Mount`, for containers and services.
 
 use std::collections::BTreeMap;
 
@@ -74,11 +74,11 @@ impl Mount {
             ..v1::Mount::default()
         };
         match kind.as_str() {
-            "bind" | "image" if mount.source.is_empty() => {
+            "" | "bind" | "image" if mount.source.is_empty() => {
                 return Err(invalid("Source is required"));
             }
             "tmpfs" if !mount.source.is_empty() => return Err(invalid("Source must be empty")),
-            "bind" => self.bind_options.take().unwrap_or_default().apply(&mut mount),
+            "" | "bind" => self.bind_options.take().unwrap_or_default().apply(&mut mount),
             "volume" => self.volume_options.take().unwrap_or_default().apply(&mut mount)?,
             "tmpfs" => self.tmpfs_options.take().unwrap_or_default().apply(&mut mount)?,
             "image" => {

@@ -32,11 +32,8 @@ fn absolute(path: &str) -> Result<String, String> {
 }
 
 fn name(text: &str) -> Result<String, String> {
-    let plain = |c: char| c.is_ascii_alphanumeric();
-    let good = text.is_empty()
-        || text.starts_with(plain)
-            && text.chars().all(|c| plain(c) || matches!(c, '_' | '.' | '-'));
-    if good { Ok(text.to_owned()) } else { Err(format!("invalid volume name {text:?}")) }
+    syntax::check_volume_name(text).map_err(|error| error.to_string())?;
+    Ok(text.to_owned())
 }
 
 /// Parses a `--mount` value such as `type=bind,source=/host,target=/in,readonly`.

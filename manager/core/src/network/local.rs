@@ -55,3 +55,56 @@ pub fn remove(store: &Store, node: NodeId, id: &str, context: &Context<'_>, chan
         changes.delete(&Object::Network(Arc::clone(network)));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Cluster, node};
+    use crate::{lookup, network};
+
+    const NODES: [NodeId; 2] = [NodeId::from_bits(1), NodeId::from_bits(2)];
+
+    fn spec(name: &str, subnet: &str) -> NetworkSpec {
+        NetworkSpec { name: name.to_owned(), subnet: subnet.to_owned(), ..NetworkSpec::default() }
+    }
+
+    fn add(
+        cluster: &mut Cluster,
+        node: NodeId,
+        spec: NetworkSpec,
+    ) -> Result<NetworkId, NetworkError> {
+        cluster.commit(|store, context, changes| create(store, node, spec, context, changes))
+    }
+
+    #[test]
+    fn names_and_subnets_are_private_to_a_node() {
+        let mut cluster = Cluster::default();
+        cluster.put(node(1));
+        cluster.put(node(2));
+        let ids = NODES.map(|node| add(&mut cluster, node, spec("app", "10.9.0.0/24")).unwrap());
+        assert!(add(&mut cluster, NODES[0], spec("app", "")).is_err());
+        assert!(add(&mut cluster, NODES[0], spec("other", "10.9.0.0/16")).is_err());
+        let foreign = ids[1].to_string();
+        cluster
+            .commit(|store, context, changes| remove(store, NODES[0], &foreign, context, changes));
+        let store = &cluster.store;
+        assert_eq!(NODES.map(|node| lookup::network_for_node(store, node, "app").unwrap().id), ids);
+        assert!(lookup::network_for_node(store, NODES[0], &foreign).is_err());
+        assert!(
+            lookup::network(store, &foreign).is_err() && lookup::network(store, "app").is_err()
+        );
+    }
+
+    #[test]
+    fn worker_cannot_exhaust_the_pools() {
+        let mut cluster = Cluster::default();
+        cluster.put(node(1));
+        for (name, pool) in [("a", "10.0.0.0/8"), ("b", "172.16.0.0/12"), ("c", "192.168.0.0/16")] {
+            add(&mut cluster, NODES[0], spec(name, pool)).unwrap();
+        }
+        let created = cluster.commit(|store, context, changes| {
+            network::create(store, spec("a", ""), context, changes)
+        });
+        assert!(created.is_ok(), "{created:?}");
+    }
+}
