@@ -23,6 +23,7 @@ pub(crate) fn measure() {
     let nodes = u8::try_from(shoal_fuzz::env_number("SHOAL_BENCH_AGENTS", 50)).unwrap();
     let ports: Vec<u16> = (FIRST_PORT..).take(nodes.into()).collect();
     let tasks = ports.len() * REPLICAS;
+    let _weight = SessionWeight::raise();
     let mut report = Report::new(1);
     let mut add = |name: &str, value: f64| report.add(name, vec![value], None, "");
 
@@ -84,6 +85,26 @@ pub(crate) fn measure() {
         }
     });
     report.print();
+}
+
+/// Gives this session the CPU weight of about 50 cgroups until it is dropped. With autogrouping
+/// (sched(7)), all agents together would get only as much as the containers of one node.
+struct SessionWeight;
+
+impl SessionWeight {
+    const FILE: &str = "/proc/self/autogroup";
+
+    fn raise() -> Self {
+        // The kernel may not support autogrouping.
+        let _ = std::fs::write(Self::FILE, "-17");
+        Self
+    }
+}
+
+impl Drop for SessionWeight {
+    fn drop(&mut self) {
+        let _ = std::fs::write(Self::FILE, "0");
+    }
 }
 
 /// Deploys a stack with one service per port. The workers get the image from other nodes.
