@@ -274,6 +274,12 @@ impl Engine {
         self.reconcile(applied, Arc::new(desired)).await
     }
 
+    /// Waits until this node is on at least one network.
+    async fn until_in_use(&self) {
+        // The sender is in `self`.
+        let _ = self.shared.applied_networks.subscribe().wait_for(|ids| !ids.is_empty()).await;
+    }
+
     fn with_dns_leases<T>(&self, change: impl FnOnce(&mut DnsLeases) -> T) -> T {
         let mut saved = self.shared.dns_leases.lock().unwrap_or_else(PoisonError::into_inner);
         let mut leases = saved.get().clone();

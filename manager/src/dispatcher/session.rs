@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 
-use super::{Dispatcher, HEARTBEAT_INTERVAL, LIVENESS_CHECK_INTERVAL, node_membership};
+use super::{Dispatcher, HEARTBEAT_INTERVAL, node_membership};
 use crate::join::removed;
 
 type Outbound = Result<ManagerMessage, Status>;
@@ -30,6 +30,10 @@ const BACKLOG: usize = 1;
 const MAX_QUEUED_SUBSCRIPTIONS: usize = 256;
 /// Rate limit cost of any inbound message, which allows 5,000 per second.
 const MESSAGE_COST: Duration = Duration::from_micros(200);
+/// Pause in reading from an agent that exceeds its rate limit.
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between checks that a session is still valid, in addition to the check of each message.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn serve(
     dispatcher: Dispatcher,
@@ -70,11 +74,13 @@ async fn receive(
     mut inbound: Streaming<AgentMessage>,
     heartbeat: &watch::Sender<Option<u64>>,
 ) {
-    let mut check = tokio::time::interval(LIVENESS_CHECK_INTERVAL);
+    let mut check = tokio::time::interval(SESSION_CHECK_INTERVAL);
     let mut reading = Allowance::default();
     loop {
+        let is_throttled = reading.available_at() > dispatcher.now();
         let message = tokio::select! {
-            message = inbound.next(), if reading.available_at() <= dispatcher.now() => message,
+            message = inbound.next(), if !is_throttled => message,
+            () = tokio::time::sleep(THROTTLE_INTERVAL), if is_throttled => continue,
             _ = check.tick() => {
                 // If this manager is stalled, close the session so that the node finds the current
                 // leader.

@@ -26,6 +26,9 @@ pub(crate) async fn run(engine: Engine) {
     let mut under_pressure = false;
     let mut next_count = Instant::now();
     loop {
+        if !under_pressure {
+            engine.until_in_use().await;
+        }
         sleep(POLL_INTERVAL).await;
         let Some(TableUsage { used, size }) = TableUsage::read() else { continue };
         // Hysteresis: start limiting at 75% usage and stop at 50%.

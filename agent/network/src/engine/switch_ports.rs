@@ -31,6 +31,7 @@ pub(super) async fn run(engine: Engine, events: AddressEvents) {
     // The connection has its own thread, so it is opened only for the first router.
     let mut strict = None;
     loop {
+        engine.until_in_use().await;
         let _ = tokio::time::timeout(MAX_UPDATE_INTERVAL, events.changed()).await;
         if let Err(error) = engine.update_switch(&mut strict).await {
             tracing::warn!(%error, "cannot update floating addresses");

@@ -48,6 +48,9 @@ impl Registry {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let Role::Manager(manager) = self.shared.role.current().await else {
                 images = ImageReplicator::default();
+                let mut role = self.shared.role.subscribe();
+                // The sender is in `self`.
+                let _ = role.wait_for(|role| matches!(role, Role::Manager(_))).await;
                 continue;
             };
             let store = manager.store();

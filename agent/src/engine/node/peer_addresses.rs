@@ -91,6 +91,10 @@ impl PeerAddresses {
     pub(crate) async fn run(&self) {
         loop {
             let names: Vec<String> = self.names().keys().cloned().collect();
+            if names.is_empty() {
+                self.wake.notified().await;
+                continue;
+            }
             let mut found = BTreeMap::new();
             for name in names {
                 let address = tokio::net::lookup_host(&name).await.map(usable);

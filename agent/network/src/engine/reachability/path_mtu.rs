@@ -86,6 +86,11 @@ pub(crate) async fn run(engine: Engine, mut peers: watch::Receiver<BTreeMap<Ipv4
             if path_mtus != before {
                 engine.set_path_mtus(path_mtus.clone()).await;
             }
+        } else if peers.borrow().is_empty() {
+            // The sender stays alive because this task holds the engine.
+            let _ = peers.changed().await;
+            pause = INITIAL_RETRY_INTERVAL;
+            continue;
         }
         if timeout(pause, peers.changed()).await.is_ok() {
             pause = INITIAL_RETRY_INTERVAL;
