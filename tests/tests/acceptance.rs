@@ -4,7 +4,7 @@
 mod backup_faults;
 mod docker_builds;
 mod docker_compose;
-mod docker_discovery;
+mod docker_swarm;
 mod gateways;
 mod grpcurl;
 mod ingress_updates;

@@ -7,4 +7,4 @@ mod networks;
 mod python;
 mod socket_mount;
 mod streams;
-mod swarm;
+pub(crate) mod swarm;

@@ -142,7 +142,7 @@ fn check_other_modes(docker: &DockerCli) {
     docker.must_fail(&plugin, "does not support");
 }
 
-fn check_all(client: fn(&Path) -> DockerCli) {
+pub(crate) fn check_all(client: fn(&Path) -> DockerCli) {
     let _permit = serial_guard();
     if skip() {
         return;
@@ -163,10 +163,4 @@ fn check_all(client: fn(&Path) -> DockerCli) {
 #[test]
 fn debian_cli_manages_stacks_services_and_nodes() {
     check_all(DockerCli::debian);
-}
-
-#[test]
-#[ignore = "make acceptance"]
-fn current_cli_manages_stacks_services_and_nodes() {
-    check_all(DockerCli::current);
 }

@@ -1,4 +1,4 @@
-//! Traefik and Prometheus run as services and discover their targets through a viewer socket.
+//! Clients of the Swarm endpoints: a current CLI, and Traefik and Prometheus on a viewer socket.
 
 #![allow(clippy::unwrap_used)]
 
@@ -139,4 +139,10 @@ fn prometheus_discovers_nodes_services_and_tasks() {
     until("all targets are scraped", all, |found| *found == [(2, 0), (3, 2), (2, 2)]);
     manager.must(&["service", "scale", "app_spread=3"]);
     until("the new task is scraped", all, |found| found[2] == (3, 3));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn current_cli_manages_stacks_services_and_nodes() {
+    crate::docker_api::swarm::check_all(shoal_tests::DockerCli::current);
 }
