@@ -33,6 +33,6 @@ fn blocked_tunnel_raises_one_alert() {
         status.matches("network_path_broken").count() == 1
             && status.contains("w2 cannot exchange container traffic with m1, w1")
     });
-    blocked.host.run("nft", &["delete table ip provider"]);
+    let _ = blocked.host.run("nft", &["delete table ip provider"]);
     until("the alert ends", status, |status| !status.contains("network_path_broken"));
 }

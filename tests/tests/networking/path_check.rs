@@ -24,7 +24,7 @@ fn wait_for_paths(manager: &Agent, code: i32, expected: [&str; 2]) -> String {
 pub(crate) fn block_udp(agent: &Agent) {
     let chain =
         "chain inbound { type filter hook prerouting priority -500; meta l4proto udp drop; }";
-    agent.host.run("nft", &[&format!("table ip provider {{ {chain}; }}")]);
+    let _ = agent.host.run("nft", &[&format!("table ip provider {{ {chain}; }}")]);
 }
 
 #[test]
