@@ -127,9 +127,12 @@ impl Tasks {
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
-        // Once the node has reported that it encrypts, a restart must not resume in plaintext.
+        // Once the node has reported that it encrypts, a reboot must not resume in plaintext.
         if self.assigned.is_encrypted() && !was_encrypted && self.assigned.epoch() == epoch {
             self.save();
+            if let Err(error) = self.node.statuses.sync_assignments() {
+                tracing::warn!(%error, "cannot sync the task assignments to disk");
+            }
         }
 
         let allocated = |task: &str| self.node.ports.get(task);

@@ -81,6 +81,11 @@ impl StatusStore {
         self.save()
     }
 
+    /// Makes the saved assignments survive a power failure.
+    pub(crate) fn sync_assignments(&self) -> io::Result<()> {
+        self.own.sync(ASSIGNMENTS)
+    }
+
     pub(crate) fn status(&self, task: &str) -> Option<TaskStatus> {
         lock(&self.statuses).get(task).cloned()
     }

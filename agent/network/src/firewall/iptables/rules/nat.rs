@@ -52,10 +52,10 @@ impl RuleBuilder<'_> {
         let reply = format!("! -i {device} -m conntrack --ctdir REPLY {back}");
         self.add(Table::Mangle, "PREROUTING", reply);
         if self.view.family == Family::V4 {
-            // Route replies to reachability probes back through the overlay.
-            let echo_reply =
-                format!("-p icmp -m icmp --icmp-type 0 -m conntrack --ctdir REPLY {back}");
-            self.add(Table::Mangle, "OUTPUT", echo_reply);
+            // Route probe replies and ICMP errors, which quote user data, through the overlay.
+            let icmp_reply =
+                format!("-p icmp -m conntrack --ctdir REPLY {back}");
+            self.add(Table::Mangle, "OUTPUT", icmp_reply);
             if let Some(private) = others.private_addr {
                 let probe = format!("-d {} -i {device}", others.local_addr);
                 self.add(
@@ -70,6 +70,9 @@ impl RuleBuilder<'_> {
                 );
             }
         }
+        // A reply whose return route is missing would leave the host unencrypted.
+        let stray = format!("! -o shoalvx-+ -m mark --mark {mark:#x}/{mask:#x} -j DROP");
+        self.add(Table::Mangle, "POSTROUTING", stray);
         self.add(Table::Mangle, "POSTROUTING", format!("-o {device} -j MARK --set-mark 0x0"));
         let encapsulated = format!(
             "-o {device} {FROM_LOCAL_PROCESS} -j MARK --set-mark {:#x}",

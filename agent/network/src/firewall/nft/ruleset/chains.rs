@@ -174,6 +174,8 @@ pub(super) const CHAINS: &str = r#"
 /// unknown peers and replies arriving from the overlay are dropped, because they could be reflected
 /// to any host. The mark is cleared before encapsulation, or the outer packet would follow it too.
 /// Every packet traverses these chains, so the most selective matches come first.
+///
+/// A marked reply whose return route is missing is dropped, because it would leave unencrypted.
 pub(super) const OVERLAY: &str = r#"
   chain mark_connections {
     type filter hook prerouting priority mangle; policy accept;
@@ -190,6 +192,7 @@ pub(super) const OVERLAY: &str = r#"
   }
   chain clear_marks {
     type filter hook postrouting priority mangle; policy accept;
+    meta mark and MASK == MARKED oifname != "shoalvx-*" drop
     oifname != "OVERLAY_DEVICE" accept
     meta mark set 0
     FROM_LOCAL_PROCESS meta mark set ENCAPSULATED_MARK
@@ -212,6 +215,8 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 /// from an address that peers do not know, such as a gateway; or a container is on the node-local
 /// network. That subnet exists on every node, so ICMP errors and fragments would be mixed up with
 /// another container's. Replies to reachability probes return through the overlay.
+///
+/// ICMP errors also return through the overlay, because they quote user data.
 pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @peer_containers snat FAMILY to OWN_ADDRESS
@@ -222,9 +227,9 @@ pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     meta l4proto { tcp, udp, sctp } snat FAMILY to OWN_ADDRESS:EPHEMERAL
     snat FAMILY to OWN_ADDRESS
   }
-  chain mark_probe_replies {
+  chain mark_icmp_replies {
     type route hook output priority mangle; policy accept;
-    icmp type echo-reply ct direction reply ct mark and MASK == MARKED meta mark set ct mark
+    meta l4proto icmp ct direction reply ct mark and MASK == MARKED meta mark set ct mark
   }
 "#;
 
