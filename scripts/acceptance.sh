@@ -27,3 +27,10 @@ examples/images/pack.sh target/test-images etcd router
 
 [ $# -gt 0 ] || set -- ""
 scripts/test.sh --ignored "${@/#/acceptance::}"
+[ -z "$1" ] || exit 0
+
+say "running the network tests again with encryption"
+export SHOAL_TEST_ENCRYPTION=on
+scripts/test.sh networking:: port_ranges:: addresses:: ingress::
+SHOAL_TEST_FIREWALL=iptables scripts/test.sh networking::
+[ "$(uname -m)" != x86_64 ] || scripts/vm.sh encryption

@@ -36,6 +36,7 @@ Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$deb" | cut -f1)
 Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1, nftables | iptables
 Recommends: restic
+Suggests: wireguard-go
 Description: runs containers on one host or many
  Replaces Docker Engine, Swarm and Compose: "agent" is the daemon of each node, with its own container
  runtime, images and network; "ctl" deploys compose files and manages the cluster.

@@ -10,6 +10,7 @@ need nft nftables iptables iptables ip iproute2 busybox busybox-static curl curl
     mkfs.ext4 e2fsprogs mkfs.xfs xfsprogs mkfs.btrfs btrfs-progs restic restic pebble pebble python3 python3
 # Most hosts have these already, but a minimal system does not.
 need ps procps git git xz xz-utils bzip2 bzip2 rsync rsync /etc/services netbase /usr/share/zoneinfo/UTC tzdata
+need tcpdump tcpdump wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
 need_sshd
 need_rsyslog
 need_browser

@@ -85,6 +85,10 @@ volumes() {
     /tests/agents --ignored --test-threads 1 network_volumes:: "$@" || stop "the network volume tests failed"
 }
 
+encryption() {
+    /tests/agents --ignored encryption::kernel_wireguard || stop "the encryption test failed"
+}
+
 # docker FILTER...: runs the matching cases of the comparison with Docker.
 docker() {
     # Trade memory for less garbage collection in Docker's Go processes.

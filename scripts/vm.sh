@@ -8,6 +8,7 @@
 #   scripts/vm.sh isolation WORD…  the escape tests and other kernel-dependent container tests
 #   scripts/vm.sh network WORD…    the network engine's tests that need no iptables, including ipvlan
 #   scripts/vm.sh volumes WORD…    NFS and SMB volumes
+#   scripts/vm.sh encryption       two nodes with the kernel's WireGuard
 #   scripts/vm.sh docker WORD…     the comparison with Docker
 #   scripts/vm.sh package          the package test, on Debian with systemd
 #   scripts/vm.sh boot ROOT PROGRAM    as boot.sh
@@ -16,7 +17,7 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 case ${1:-} in
-'' | runtime | example | isolation | network | volumes | docker | boot) ;;
+'' | runtime | example | isolation | network | volumes | encryption | docker | boot) ;;
 package) VM=1 exec scripts/package-test.sh ;;
 *) sed -n '2,/^cd/s/^# \{0,1\}//p' scripts/vm.sh >&2 && exit 2 ;;
 esac
@@ -133,6 +134,12 @@ SETTINGS
     install -m 755 scripts/vm-init.sh "$root/init"
 }
 
+pack_encryption() {
+    local program
+    need tcpdump tcpdump wg wireguard-tools
+    for program in tcpdump wg; do put "$(type -P "$program")" /usr/bin/; done
+}
+
 pack_attacks() {
     local program
     need docker-registry docker-registry
@@ -185,6 +192,7 @@ else
     root=$dir/root
     pack_tests "$@"
     if [ "${1:-}" = isolation ]; then pack_attacks; fi
+    if [ "${1:-}" = encryption ]; then pack_encryption; fi
 fi
 mkdir -p "$root/usr/lib/modules"
 cp -r "$packages/lib/modules/$version" "$root/usr/lib/modules/"

@@ -187,14 +187,19 @@ impl Agent {
         self.disk = Some(Disk::with_size("ext4", &self.dir().join("data"), 2 << 30));
     }
 
-    /// Starts the agent with its existing directories and waits until it is ready.
+    /// Starts the agent with its existing directories and waits until it is ready. A new cluster
+    /// gets the encryption setting in `SHOAL_TEST_ENCRYPTION`, if that is set.
     pub fn restart(&mut self) {
+        let is_founder = !self.log_path().exists() && !self.flags.iter().any(|one| one == "--join");
         self.spawn();
         until(
             "the agent is ready",
             || self.ctl(&["node", "ls"]),
             |output| output.code == 0 && output.stdout.contains("Ready"),
         );
+        if is_founder && let Ok(mode) = std::env::var("SHOAL_TEST_ENCRYPTION") {
+            self.must(&["cluster", "update", "--encryption", &mode]);
+        }
     }
 
     /// Starts the agent and waits for its local API only, since workers do not serve the cluster
@@ -397,6 +402,7 @@ impl Agent {
     fn halt(&mut self) {
         self.kill("-9");
         self.kill_containers();
+        self.remove_tunnel();
         self.unmount_payloads();
         fs::remove_dir_all(self.dir().join("run")).unwrap();
         self.host = Host::new();
@@ -485,6 +491,7 @@ impl Drop for Agent {
         }
         self.kill("-TERM");
         self.kill_containers();
+        self.remove_tunnel();
         self.unmount_payloads();
         for group in self.cgroups() {
             for entry in fs::read_dir(&group).into_iter().flatten().flatten() {

@@ -239,6 +239,14 @@ impl Switch {
         host
     }
 
+    /// Creates a command that runs on the switch, whose bridge is `br0`.
+    #[must_use]
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.name)).arg(program);
+        command
+    }
+
     fn port(number: u8) -> String {
         format!("port{number}")
     }

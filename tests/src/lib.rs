@@ -29,6 +29,7 @@ pub mod sim;
 mod socket_relay;
 mod sshd;
 pub mod traffic_generator;
+mod tunnel;
 mod wait;
 
 pub use agent::{Agent, Output, firewall};

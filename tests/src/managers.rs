@@ -71,6 +71,11 @@ impl TestCluster {
             cluster.workers.push(agent);
         }
         cluster.wait_until_healthy();
+        let inspect = || cluster.managers[0].ctl(&["cluster", "inspect"]).stdout;
+        until("no WireGuard handshake is outstanding", inspect, |shown| {
+            let shown = serde_json::from_str::<Value>(shown);
+            shown.is_ok_and(|shown| shown[0]["encryptionBlockers"][0].is_null())
+        });
         cluster
     }
 

@@ -5,6 +5,8 @@ mod backup_faults;
 mod docker_builds;
 mod docker_compose;
 mod docker_swarm;
+mod docker_discovery;
+mod encryption_faults;
 mod gateways;
 mod grpcurl;
 mod ingress_updates;

@@ -1,6 +1,7 @@
 //! Container networking on one host and across nodes: DNS, published ports and firewalls.
 
 pub(crate) mod dual_stack;
+pub(crate) mod encryption;
 pub(crate) mod host_firewalls;
 pub(crate) mod local_network;
 pub(crate) mod overlay;

@@ -11,6 +11,7 @@ mod agent_restart;
 mod dns;
 mod dns_throughput;
 mod docker;
+mod encryption;
 mod endpoint_propagation;
 mod http;
 mod kernel_baseline;
@@ -69,6 +70,9 @@ fn main() {
         if is_selected("balance") {
             endpoint_propagation::measure(&mut report, &mut tasks);
         }
+    }
+    if is_selected("encryption") {
+        encryption::measure(&report, &shoal);
     }
     if is_selected("restart") {
         agent_restart::measure(&mut report, &mut shoal);

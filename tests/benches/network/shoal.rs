@@ -36,6 +36,8 @@ impl Shoal {
         let cluster = TestCluster::start(1, 2);
         let client = cluster.switch.host(CLIENT);
         let shoal = Self { cluster, client };
+        // The peers use plain VXLAN.
+        shoal.manager().must(&["cluster", "update", "--encryption", "off"]);
         shoal.manager().must(&["network", "create", NETWORK]);
         run(shoal.manager(), "a", &[]);
         run(shoal.manager(), "b", &[]);

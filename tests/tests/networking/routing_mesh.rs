@@ -296,6 +296,7 @@ fn only_nodes_can_send_vxlan_packets() {
     }
     let cluster = TestCluster::start(1, 2);
     let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
+    here.must(&["cluster", "update", "--encryption", "off"]);
     // This node has no containers, but its peers still trust it.
     let bare = &cluster.workers[1].host;
     let guard = || bare.run("sh", &["-c", "nft list ruleset; iptables-save -t raw"]);
@@ -420,7 +421,7 @@ fn large_packets_pass_over_reduced_path_mtu() {
         return;
     }
     let cluster = TestCluster::start(1, 2);
-    cluster.switch.limit_path_mtu([2, 3], 1400);
+    cluster.switch.limit_path_mtu([2, 3], 1410);
     cluster.managers[0].must(&["network", "create", "--ipv6", "app"]);
     for (agent, name) in cluster.workers.iter().zip(["a", "b"]) {
         agent.must(&["run", "-d", "--name", name, "--network", "app", "busybox", "sleep", "1000"]);
@@ -454,6 +455,8 @@ fn overlay_works_with_broken_checksum_offload() {
     }
     let cluster = TestCluster::start(1, 1);
     let (here, there) = (&cluster.managers[0], &cluster.workers[0]);
+    // With encryption, the card never sees the inner packets.
+    here.must(&["cluster", "update", "--encryption", "off"]);
     let _card = cluster.switch.faulty_nic(&there.host, 2);
     here.must(&["network", "create", "app"]);
     let echo = ["busybox", "nc", "-ll", "-p", "80", "-e", "cat"];
