@@ -4,8 +4,8 @@
 mod backup_faults;
 mod docker_builds;
 mod docker_compose;
-mod docker_swarm;
 mod docker_discovery;
+mod docker_swarm;
 mod encryption_faults;
 mod gateways;
 mod grpcurl;

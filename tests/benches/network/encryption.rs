@@ -25,7 +25,11 @@ impl BareEnd {
         if process.is_none() {
             let _ = host.run("ip", &["link", "add", &device, "type", "wireguard"]);
         }
-        until("the interface exists", || host.run("wg", &["show", &device]), |text| !text.is_empty());
+        until(
+            "the interface exists",
+            || host.run("wg", &["show", &device]),
+            |text| !text.is_empty(),
+        );
         let script = format!(
             "wg genkey | wg set {device} listen-port 51820 private-key /dev/stdin; \
              ip address add 10.99.0.{number}/24 dev {device}; ip link set {device} up"

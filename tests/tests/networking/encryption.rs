@@ -6,7 +6,9 @@ pub(crate) mod fixture;
 
 use std::net::UdpSocket;
 
-use fixture::{Capture, Connection, Container, create_network, inject, inside, mode, set_encryption};
+use fixture::{
+    Capture, Connection, Container, create_network, inject, inside, mode, set_encryption,
+};
 use shoal_tests::connectivity::running;
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
@@ -52,7 +54,8 @@ fn no_plaintext_crosses_the_switch_and_connections_survive() {
     exchange("after an agent restart");
 
     // A join adds one peer. Replacing the other peers would reset this setting.
-    let keepalive = ["set", &manager.tunnel_device(), "peer", &before.0, "persistent-keepalive", "7"];
+    let keepalive =
+        ["set", &manager.tunnel_device(), "peer", &before.0, "persistent-keepalive", "7"];
     manager.in_tunnel("wg", &keepalive);
     let mut joined = cluster.joining(4, "w3", "worker", &[]);
     joined.restart_worker();
@@ -146,7 +149,8 @@ fn kernel_wireguard_is_used_by_default() {
     let capture = Capture::start(&cluster);
     let worker = &mut cluster.workers[0];
     let (a, b) = (Container::run(manager), Container::run(worker));
-    let connections = [&a.namespace, &manager.host.namespace()].map(|from| Connection::open(from, &b));
+    let connections =
+        [&a.namespace, &manager.host.namespace()].map(|from| Connection::open(from, &b));
     let exchange = |when: &str| connections.iter().for_each(|one| one.exchange(when));
     assert!(!inject(&cluster.switch.host(9), (manager, &a), (worker, &b)));
     let key = public_key(worker);

@@ -90,7 +90,8 @@ impl Container {
             .unwrap();
         let (handle, stopped) = mpsc::channel();
         thread::spawn(move || {
-            while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout)
+            {
                 for host in 2..8 {
                     let _ = socket.send_to(MARKER, (Ipv4Addr::new(10, 77, 0, host), 7));
                 }
@@ -138,7 +139,8 @@ impl Capture {
         // tcpdump's AppArmor profile only allows this file name extension.
         let file = |name: &str| File::create(dir.path().join(format!("{name}.pcap"))).unwrap();
         let mut command = cluster.switch.command("tcpdump");
-        command.args("-Z root -i br0 -s 2000 -U --immediate-mode -w - not tcp port 2377".split(' '));
+        command
+            .args("-Z root -i br0 -s 2000 -U --immediate-mode -w - not tcp port 2377".split(' '));
         let process = command.stdout(file("packets")).stderr(file("log")).spawn().unwrap();
         let capture = Self { process, dir };
         let log = || fs::read_to_string(capture.dir.path().join("log.pcap")).unwrap();
@@ -169,7 +171,11 @@ impl Drop for Capture {
 
 /// Sends a VXLAN packet from `attacker` with the addresses of a node and its container. Returns
 /// whether it reaches the victim.
-pub(crate) fn inject(attacker: &Host, from: (&Agent, &Container), to: (&Agent, &Container)) -> bool {
+pub(crate) fn inject(
+    attacker: &Host,
+    from: (&Agent, &Container),
+    to: (&Agent, &Container),
+) -> bool {
     const PAYLOAD: &[u8] = b"forged";
     let [source, node] = [from.0, to.0].map(|one| one.host.address().parse::<Ipv4Addr>().unwrap());
     let spoof = format!(

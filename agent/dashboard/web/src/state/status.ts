@@ -176,6 +176,7 @@ export function nodeStatus(node: Node): Status {
   const [alert] = alertsAbout(node.id);
   if (alert) return alertStatus(alert);
   if (node.status.unschedulableReason) return status("warning", "Unschedulable");
+  if (node.status.encryption?.error) return status("warning", "Cannot encrypt");
   if (node.spec?.availability === NodeAvailability.PAUSE) return status("neutral", "Paused");
   return status("good", "Ready");
 }

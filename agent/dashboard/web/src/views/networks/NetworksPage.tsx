@@ -10,6 +10,7 @@ import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { Encryption } from "./Encryption";
 import { NetworkCheck } from "./NetworkCheck";
 
 const COLUMNS: Column<Network>[] = [
@@ -35,6 +36,7 @@ export function NetworksPage() {
   );
   return (
     <Page title="Networks" description="Services on the same network reach each other by name.">
+      <Encryption />
       <Card>
         <Table
           rows={cluster.networks.list}

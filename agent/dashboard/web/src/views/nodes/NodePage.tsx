@@ -31,7 +31,11 @@ export function NodePage({ name, tab }: { name: string; tab?: string }) {
       <AlertNotices id={node.id} />
       <Notices
         tone="warning"
-        messages={[node.status?.unschedulableReason?.message, ...conflicts]}
+        messages={[
+          node.status?.unschedulableReason?.message,
+          node.status?.encryption?.error,
+          ...conflicts,
+        ]}
       />
       <NodeProperties node={node} />
       {isReady && <Capacity node={node.id} />}

@@ -53,8 +53,7 @@ impl RuleBuilder<'_> {
         self.add(Table::Mangle, "PREROUTING", reply);
         if self.view.family == Family::V4 {
             // Route probe replies and ICMP errors, which quote user data, through the overlay.
-            let icmp_reply =
-                format!("-p icmp -m conntrack --ctdir REPLY {back}");
+            let icmp_reply = format!("-p icmp -m conntrack --ctdir REPLY {back}");
             self.add(Table::Mangle, "OUTPUT", icmp_reply);
             if let Some(private) = others.private_addr {
                 let probe = format!("-d {} -i {device}", others.local_addr);
