@@ -71,7 +71,9 @@ async fn inspect(
 ) -> Result<Json<Value>> {
     let in_scope = |network: &Option<Network>| {
         let scope = network.as_ref().and_then(|one| one.spec.as_ref()).map(|spec| spec.scope());
-        query.get("scope").is_none_or(|wanted| scope == Some(wanted))
+        // `docker service create --network host` looks the network up in the swarm scope.
+        matches!(&*name, "host" | "none")
+            || query.get("scope").is_none_or(|wanted| scope == Some(wanted))
     };
     let request = GetNetworkRequest { network: name.clone() };
     match api.client.containers.get_node_network(request.clone()).await {
