@@ -1290,10 +1290,10 @@ pub struct NodeDescription {
     #[prost(string, tag = "14")]
     pub log_driver: ::prost::alloc::string::String,
     /// Protocol version of the agent. Releases with the same protocol version share all formats.
-    #[prost(uint32, tag = "170")]
+    #[prost(uint32, tag = "15")]
     pub protocol: u32,
     /// The WireGuard implementation that was available when the node connected.
-    #[prost(enumeration = "WireguardKind", tag = "150")]
+    #[prost(enumeration = "WireguardKind", tag = "16")]
     pub wireguard: i32,
 }
 impl ::prost::Name for NodeDescription {
@@ -1359,10 +1359,10 @@ pub struct NodeStatus {
     #[prost(message, optional, tag = "8")]
     pub warnings: ::core::option::Option<NodeWarnings>,
     /// State of network encryption. Unset while encryption is off.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "9")]
     pub encryption: ::core::option::Option<NodeEncryption>,
     /// When `address` last changed. Unset if it has not changed since the node joined.
-    #[prost(message, optional, tag = "151")]
+    #[prost(message, optional, tag = "10")]
     pub address_changed_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for NodeStatus {
@@ -1388,10 +1388,10 @@ pub struct NodeWarnings {
     #[prost(string, tag = "3")]
     pub ingress: ::prost::alloc::string::String,
     /// IDs of the nodes that this node persistently fails to reach through the overlay network.
-    #[prost(string, repeated, tag = "140")]
+    #[prost(string, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The UDP port that carries the overlay network. Only set with `unreachable_node_ids`.
-    #[prost(uint32, tag = "141")]
+    #[prost(uint32, tag = "5")]
     pub overlay_port: u32,
 }
 impl ::prost::Name for NodeWarnings {
@@ -2808,7 +2808,7 @@ pub struct Vip {
     #[prost(bool, tag = "4")]
     pub stable: bool,
     /// Prefix length of the network's IPv4 subnet. Filled in by the control API.
-    #[prost(uint32, tag = "130")]
+    #[prost(uint32, tag = "5")]
     pub prefix_length: u32,
 }
 impl ::prost::Name for Vip {
@@ -3330,16 +3330,16 @@ pub struct NetworkSpec {
     pub lan: ::core::option::Option<LanSpec>,
     /// ID of the node of a local network; see Containers.CreateNodeNetwork. Local networks of
     /// different nodes may have the same name and subnet. Empty for a cluster network.
-    #[prost(string, tag = "110")]
+    #[prost(string, tag = "14")]
     pub node_id: ::prost::alloc::string::String,
     /// Driver options that a Docker API client sent. Informational only.
-    #[prost(btree_map = "string, string", tag = "111")]
+    #[prost(btree_map = "string, string", tag = "15")]
     pub docker_options: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
     /// Require the cluster's network encryption, which cannot be turned off while the network exists.
-    #[prost(bool, tag = "150")]
+    #[prost(bool, tag = "16")]
     pub encrypted: bool,
 }
 impl ::prost::Name for NetworkSpec {
@@ -3846,7 +3846,7 @@ pub enum NodeCondition {
     RaftLogUnwritable = 2,
     /// The agent has announced that it stops and that its containers keep running. The node gets
     /// more time to reconnect before it is marked down.
-    Restarting = 170,
+    Restarting = 3,
 }
 impl NodeCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4858,7 +4858,7 @@ pub struct GetClusterStatusResponse {
     #[prost(message, optional, tag = "6")]
     pub notifiers: ::core::option::Option<HealthCount>,
     /// Versions of the agents and of the cluster.
-    #[prost(message, optional, tag = "170")]
+    #[prost(message, optional, tag = "7")]
     pub versions: ::core::option::Option<ClusterVersions>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
@@ -5061,7 +5061,7 @@ pub enum AlertCondition {
     /// A node cannot run its ingress proxy.
     IngressFailed = 14,
     /// Overlay packets do not pass between two nodes that are both ready.
-    NetworkPathBroken = 140,
+    NetworkPathBroken = 15,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -7405,7 +7405,7 @@ impl ::prost::Name for PushImageRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushImageProgress {
     /// Size of the pushed manifest or index. Set with `done`.
-    #[prost(uint64, tag = "120")]
+    #[prost(uint64, tag = "3")]
     pub manifest_bytes: u64,
     #[prost(oneof = "push_image_progress::Progress", tags = "1, 2")]
     pub progress: ::core::option::Option<push_image_progress::Progress>,
@@ -7577,7 +7577,7 @@ pub struct ListImagesRequest {
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
     /// Also return each image's labels and number of containers.
-    #[prost(bool, tag = "120")]
+    #[prost(bool, tag = "3")]
     pub details: bool,
 }
 impl ::prost::Name for ListImagesRequest {
@@ -7632,13 +7632,13 @@ pub struct ImageSummary {
     #[prost(string, tag = "8")]
     pub node_name: ::prost::alloc::string::String,
     /// The image's labels. Set only by ListImages with `details`.
-    #[prost(btree_map = "string, string", tag = "120")]
+    #[prost(btree_map = "string, string", tag = "9")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
     /// Number of containers that use the image. Set only by ListImages with `details`.
-    #[prost(uint64, tag = "121")]
+    #[prost(uint64, tag = "10")]
     pub containers: u64,
 }
 impl ::prost::Name for ImageSummary {
@@ -11207,10 +11207,10 @@ pub struct GetClusterResponse {
     #[prost(string, repeated, tag = "6")]
     pub waiting_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Encryption of container traffic between nodes.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "7")]
     pub encryption: ::core::option::Option<ClusterEncryption>,
     /// Up to 16 ready nodes that have not completed the last change of the encryption mode or keys.
-    #[prost(message, repeated, tag = "151")]
+    #[prost(message, repeated, tag = "8")]
     pub encryption_blockers: ::prost::alloc::vec::Vec<EncryptionBlocker>,
 }
 impl ::prost::Name for GetClusterResponse {
@@ -11240,7 +11240,7 @@ pub struct UpdateClusterRequest {
     #[prost(message, optional, tag = "6")]
     pub rebalance_interval: ::core::option::Option<::prost_types::Duration>,
     /// Starts to turn the encryption of container traffic on or off. GetCluster reports the progress.
-    #[prost(bool, optional, tag = "150")]
+    #[prost(bool, optional, tag = "7")]
     pub encryption: ::core::option::Option<bool>,
 }
 impl ::prost::Name for UpdateClusterRequest {
@@ -11555,7 +11555,7 @@ pub struct UpdateNodeRequest {
     #[prost(bool, tag = "6")]
     pub accept_impact: bool,
     /// Fail with ABORTED unless the node has this version. 0 skips the check.
-    #[prost(uint64, tag = "130")]
+    #[prost(uint64, tag = "7")]
     pub version: u64,
 }
 impl ::prost::Name for UpdateNodeRequest {
@@ -12495,7 +12495,7 @@ pub struct ListTasksRequest {
     #[prost(bool, tag = "10")]
     pub omit_specs: bool,
     /// Only list tasks whose ID starts with this prefix.
-    #[prost(string, tag = "130")]
+    #[prost(string, tag = "11")]
     pub id_prefix: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ListTasksRequest {
@@ -19724,7 +19724,7 @@ pub struct ContainerConfig {
     pub unattached_stderr: bool,
     /// JSON object with settings in the notation that a Docker API client used. Informational only:
     /// Docker's inspect format repeats them.
-    #[prost(string, tag = "110")]
+    #[prost(string, tag = "15")]
     pub docker_settings: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerConfig {
@@ -19976,7 +19976,7 @@ pub struct ContainerResponse {
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the container to start was already running, or the container to stop was not.
-    #[prost(bool, tag = "110")]
+    #[prost(bool, tag = "3")]
     pub unchanged: bool,
 }
 impl ::prost::Name for ContainerResponse {
@@ -20102,7 +20102,7 @@ pub struct WaitContainerRequest {
     #[prost(bool, tag = "3")]
     pub resumed: bool,
     /// Wait until the standalone container has been removed.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "4")]
     pub removed: bool,
 }
 impl ::prost::Name for WaitContainerRequest {
@@ -20216,10 +20216,10 @@ pub struct ContainerSummary {
     #[prost(string, tag = "16")]
     pub node_name: ::prost::alloc::string::String,
     /// The container's interface on each of its networks.
-    #[prost(message, repeated, tag = "110")]
+    #[prost(message, repeated, tag = "17")]
     pub endpoints: ::prost::alloc::vec::Vec<ContainerNetworkInfo>,
     /// See ContainerSpec.network_mode.
-    #[prost(string, tag = "111")]
+    #[prost(string, tag = "18")]
     pub network_mode: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerSummary {
@@ -20435,7 +20435,7 @@ pub struct AttachHeader {
     /// If the standalone container is not running, attach when another call starts it. The stream ends
     /// without an exit code if that start fails or the container is removed. Ending the request stream
     /// detaches the client after its input has been delivered.
-    #[prost(bool, tag = "100")]
+    #[prost(bool, tag = "4")]
     pub await_start: bool,
 }
 impl ::prost::Name for AttachHeader {
@@ -21294,7 +21294,7 @@ pub struct CopyToHeader {
     #[prost(bool, tag = "4")]
     pub must_be_dir: bool,
     /// Owner of all extracted files, as USER\[:GROUP\] in the container. Overrides `keep_owners`.
-    #[prost(string, tag = "100")]
+    #[prost(string, tag = "5")]
     pub owner: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CopyToHeader {
@@ -21412,7 +21412,7 @@ pub struct CommitContainerRequest {
     pub no_pause: bool,
     /// Settings that override the container's, as the JSON `config` object of an image (OCI
     /// image-spec, config.md). Applied before `changes`.
-    #[prost(string, tag = "120")]
+    #[prost(string, tag = "7")]
     pub config: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CommitContainerRequest {
@@ -29425,7 +29425,7 @@ pub struct Inventory {
     #[prost(message, optional, tag = "4")]
     pub warnings: ::core::option::Option<NodeWarnings>,
     /// State of network encryption. Unset until the node knows the cluster's setting.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "5")]
     pub encryption: ::core::option::Option<NodeEncryption>,
 }
 impl ::prost::Name for Inventory {
@@ -29588,10 +29588,10 @@ pub struct NodeMembership {
     #[prost(string, repeated, tag = "7")]
     pub removed_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Protocol version of the cluster, which determines the active features.
-    #[prost(uint32, tag = "170")]
+    #[prost(uint32, tag = "8")]
     pub cluster_protocol: u32,
     /// Whether the managers have committed the node's restart announcement.
-    #[prost(bool, tag = "171")]
+    #[prost(bool, tag = "9")]
     pub restarting: bool,
 }
 impl ::prost::Name for NodeMembership {
@@ -29697,7 +29697,7 @@ pub struct Peer {
     #[prost(bool, tag = "3")]
     pub heartbeat_expired: bool,
     /// Unset while network encryption is off.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "4")]
     pub encryption: ::core::option::Option<PeerEncryption>,
 }
 impl ::prost::Name for Peer {
@@ -32547,10 +32547,10 @@ pub struct ClusterState {
     #[prost(message, repeated, tag = "13")]
     pub former_api_certificates: ::prost::alloc::vec::Vec<ServerCertificate>,
     /// Newest protocol version that all managers support. It never decreases.
-    #[prost(uint32, tag = "170")]
+    #[prost(uint32, tag = "14")]
     pub protocol: u32,
     /// Encryption of container traffic between nodes. Unset means off.
-    #[prost(message, optional, tag = "150")]
+    #[prost(message, optional, tag = "15")]
     pub encryption: ::core::option::Option<ClusterEncryption>,
 }
 impl ::prost::Name for ClusterState {
