@@ -4,7 +4,6 @@
 mod backup_faults;
 mod docker_builds;
 mod docker_compose;
-mod docker_discovery;
 mod docker_swarm;
 mod encryption_faults;
 mod gateways;
