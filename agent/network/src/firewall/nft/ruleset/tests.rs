@@ -105,6 +105,7 @@ fn port(protocol: Protocol, published: u16, target: u16) -> PublishedPort {
 fn publishing(ports: Vec<PublishedPort>) -> Desired {
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, false, &[(1, 12)])];
     Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1)],
         services: vec![Service { ports, ..service("web", endpoints) }],
@@ -166,6 +167,7 @@ fn does_not_forward_non_container_traffic() {
 fn generates_rules_for_one_network() {
     let endpoints = vec![endpoint(1, true, &[(1, 11)]), endpoint(2, true, &[(1, 12)])];
     let desired = Desired {
+        encryption: None,
         networks: vec![network(1)],
         services: vec![service("web", endpoints)],
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 12)])],
@@ -190,6 +192,7 @@ fn dual_stack_network_adds_ipv6_table() {
     let ports = vec![port(Protocol::Udp, 53, 53), at("2001:db8::7"), at("192.0.2.11")];
     let (overlay, marks) = overlay_with(&[12], &[address(1, 13), address(2, 13)]);
     let desired = Desired {
+        encryption: None,
         networks: vec![
             Network { subnet6: Some(v6), ..network(1) },
             Network { internal: true, ..network(2) },
@@ -209,6 +212,7 @@ fn dual_stack_network_adds_ipv6_table() {
 #[test]
 fn isolates_networks() {
     let desired = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1), Network { internal: true, ..network(2) }],
         services: Vec::new(),
@@ -317,6 +321,7 @@ fn published_ports_prefer_local_endpoints() {
     let web_ports = vec![port(Protocol::Tcp, 8080, 80), port(Protocol::Udp, 5353, 53)];
     let on_host = PublishedPort { mode: PortMode::Host, ..port(Protocol::Tcp, 9100, 9100) };
     let desired = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1)],
         services: vec![
@@ -337,6 +342,7 @@ fn routes_replies_through_forwarding_node() {
     let ports = vec![port(Protocol::Tcp, 8080, 80)];
     let (overlay, marks) = overlay_with(&[12, 13], &[address(1, 11)]);
     let desired = Desired {
+        encryption: None,
         overlay: Some(overlay),
         networks: vec![network(1)],
         services: vec![Service { ports, ..service("web", far) }],
@@ -360,6 +366,7 @@ fn vip_targets_endpoints_on_same_network() {
     let endpoints = vec![endpoint(1, true, &[(1, 11), (2, 11)]), endpoint(2, false, &[(1, 12)])];
     let vips = [("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))];
     let desired = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1), network(2)],
         services: vec![Service { vips: vips.into(), ..service("web", endpoints) }],
@@ -379,6 +386,7 @@ fn omits_rules_without_endpoints() {
     let remote = PublishedPort { mode: PortMode::Host, ..port(Protocol::Tcp, 9100, 9100) };
     let elsewhere = service("elsewhere", vec![endpoint(1, false, &[(1, 11)])]);
     let desired = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1)],
         services: vec![idle, Service { ports: vec![remote], ..elsewhere }],
@@ -461,6 +469,7 @@ fn declares_chains_before_maps() {
     let ports = vec![port(Protocol::Tcp, 8080, 80), port(Protocol::Sctp, 8080, 80)];
     let endpoints = vec![endpoint(1, true, &[(1, 11), (2, 11)])];
     let desired = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1), network(2)],
         services: vec![
@@ -527,6 +536,7 @@ fn script_is_independent_of_input_order() {
     let vips = [("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))];
     let db_ports = vec![port(Protocol::Tcp, 5432, 5432)];
     let first = Desired {
+        encryption: None,
         overlay: None,
         networks: vec![network(1), Network { internal: true, ..network(2) }, network(3)],
         services: vec![

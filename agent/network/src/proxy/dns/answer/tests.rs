@@ -78,6 +78,7 @@ fn desired() -> Desired {
     let aliases = vec!["www".to_owned(), "Shop".to_owned()];
     let other = vec![endpoint("t7", 1, "other", [10, 3, 0, 13])];
     Desired {
+        encryption: None,
         remote_containers: Vec::new(),
         http_backends: None,
         allocated: Default::default(),
@@ -374,6 +375,7 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
     let endpoints =
         (1..=count).map(|host| endpoint("t", host.into(), "big", [10, 9, 0, host])).collect();
     let desired = Desired {
+        encryption: None,
         networks: vec![network("big", 9)],
         services: vec![service("shop", "many", endpoints)],
         containers: vec![container("c", &[], &[("big", client.octets())])],
