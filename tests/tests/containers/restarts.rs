@@ -250,14 +250,17 @@ fn hook_does_not_block_stop_or_removal() {
 }
 
 #[test]
-fn auto_remove_applies_when_restart_fails() {
+fn auto_remove_applies_only_when_restart_fails() {
     let _permit = serial_guard();
     if skip() {
         return;
     }
     let agent = start();
     agent.must(&["run", "-d", "--rm", "--name=web", "busybox", "sleep", "600"]);
-    agent.must(&["exec", "web", "rm", "/bin/sleep"]);
+    // The volatile layer can be mounted again, and keeps its changes.
+    agent.must(&["exec", "web", "sh", "-c", "grep -q volatile /proc/mounts && echo > /kept"]);
+    agent.must(&["restart", "-t0", "web"]);
+    agent.must(&["exec", "web", "rm", "/kept", "/bin/sleep"]);
     agent.expect_exit(1, &["restart", "-t0", "web"]);
     assert_eq!(agent.must(&["ps", "-aq"]), "");
 }
