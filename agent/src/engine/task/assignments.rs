@@ -33,7 +33,7 @@ pub(crate) struct Assigned {
     payloads: BTreeMap<String, Payload>,
     /// Standalone containers on any node.
     containers: BTreeMap<String, Container>,
-    /// The other nodes, by ID.
+    /// All nodes by ID, including this node.
     peers: BTreeMap<String, Peer>,
     /// Records of the volumes of which this node has a copy.
     volumes: BTreeMap<String, ClusterVolume>,

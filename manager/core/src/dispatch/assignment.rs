@@ -18,8 +18,6 @@ pub struct Assignments {
     local: Arc<LocalAssignments>,
     /// Catalog topics that the node subscribes to. The entries are shared with other subscribers.
     topics: Vec<(Topic, Entries)>,
-    /// The node's own key, which is excluded from its peers.
-    node: Option<Key>,
 }
 
 /// Assignments that are specific to one node.
@@ -54,14 +52,14 @@ impl Assignments {
         let volume_steps = crate::volume_operation::steps::for_node(store, node);
         let local = Arc::new(LocalAssignments { tasks, payloads, volumes, volume_steps });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
-        Self { local, topics: topics.collect(), node: Some(Key::Node(node)) }
+        Self { local, topics: topics.collect() }
     }
 
     /// Returns a copy with refreshed catalog entries and unchanged node-specific assignments.
     #[must_use]
     pub fn with_refreshed_topics(&self, catalog: &Catalog) -> Self {
         let topics = self.topics.iter().map(|(topic, _)| (*topic, catalog.entries(*topic)));
-        Self { local: Arc::clone(&self.local), topics: topics.collect(), node: self.node }
+        Self { local: Arc::clone(&self.local), topics: topics.collect() }
     }
 
     /// Returns the running, networked tasks that have been marked for shutdown since `old`. Other
@@ -128,7 +126,7 @@ impl Assignments {
             for (key, entry) in now.since(before) {
                 let differs =
                     |(_, old, new): &(_, &Entries, &Entries)| old.get(key) != new.get(key);
-                if Some(key) == self.node || topics[..index].iter().any(differs) {
+                if topics[..index].iter().any(differs) {
                     continue;
                 }
                 match entry.or_else(|| self.entry(key)) {

@@ -85,8 +85,7 @@ impl Agent {
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let logins = store.payloads().filter(|one| one.kind() == PayloadKind::Login);
         let payloads = payloads.chain(logins);
-        let peers = store.nodes().filter(|other| other.id != node);
-        let peers = peers.filter(|other| !other.status.address.is_empty());
+        let peers = store.nodes().filter(|other| !other.status.address.is_empty());
         let containers = store.containers().filter(|container| {
             container.networks.iter().any(|held| networks.contains(&held.network))
         });

@@ -43,7 +43,7 @@ impl Assigned {
         let per_task = services.clone().flat_map(|(service, endpoints)| {
             self.task_port_services(service, endpoints, own, &node_ports)
         });
-        let mut nodes = self.node_addresses(find);
+        let mut nodes = self.node_addresses(own, find);
         // Containers of another agent on this host are reached through local routes.
         nodes.retain(|_, outer| Some(*outer) != address);
         net::Desired {

@@ -39,13 +39,15 @@ impl Assigned {
         })
     }
 
-    /// Returns the addresses of the nodes by ID. With encryption, an address has only one key and
+    /// Returns the addresses of other nodes by ID. With encryption, an address has only one key and
     /// therefore one node. A node could otherwise receive another's traffic by claiming its address.
     pub(super) fn node_addresses(
         &self,
+        own: &str,
         find: impl Fn(&str) -> Option<Ipv4Addr>,
     ) -> BTreeMap<String, Ipv4Addr> {
-        let mut peers: Vec<&Peer> = self.peers.values().collect();
+        let mut peers: Vec<&Peer> =
+            self.peers.values().filter(|peer| peer.node_id != own).collect();
         peers.sort_by_cached_key(|peer| claim_rank(peer));
         let mut claimed = BTreeSet::new();
         let located = peers.into_iter().filter_map(|peer| {
@@ -86,7 +88,7 @@ mod tests {
             let peer = Peer { node_id, address, heartbeat_expired, encryption };
             assigned.peers.insert(id.to_owned(), peer);
         }
-        let nodes = assigned.node_addresses(|_| Some(Ipv4Addr::new(192, 0, 2, 1)));
+        let nodes = assigned.node_addresses("own", |_| Some(Ipv4Addr::new(192, 0, 2, 1)));
         assert_eq!(nodes.into_keys().collect::<Vec<_>>(), ["owner"]);
     }
 }
