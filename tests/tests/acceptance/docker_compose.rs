@@ -106,6 +106,6 @@ impl Project {
         assert_eq!(self.must("exec -T db cat /data/log /cache/log"), "FIRST\nSECOND\n".repeat(2));
         fs::write(&self.file, changed.replace("10.98.", "10.97.")).unwrap();
         self.must("up -d");
-        assert!(self.must("exec -T web ping -c1 db").contains("10.97."));
+        assert!(self.must("exec -T web ping -c1 shop-db-1").contains("10.97."));
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn check_containers(agent: &Agent, docker: &DockerCli) {
     docker.must_fail(&words("run --rm --volumes-from web:ro busybox rm /data/shared"), "Read-only");
     docker.must_fail(&words("volume rm data"), "volume is in use");
     assert_eq!(docker.run(&words("run --rm busybox /missing")).code, 127);
-    assert_eq!(docker.run(&words("run --rm busybox /etc")).code, 126);
+    assert_eq!(docker.run(&words("run --rm busybox /etc/hosts")).code, 126);
 
     for line in ["update --pids-limit 33 web", "restart -t 0 web", "rename web app", "pause app"] {
         must(line);

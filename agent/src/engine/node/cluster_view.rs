@@ -10,7 +10,7 @@ use shoal_proto::v1::{Container, Network};
 pub(crate) struct ClusterView {
     /// Networks present on this node, by ID.
     pub(crate) networks: BTreeMap<String, net::Network>,
-    /// The same networks as the managers describe them.
+    /// The managers' objects for `networks`, with their specs.
     pub(crate) network_objects: Vec<Network>,
     /// MTUs of the networks that set one.
     pub(crate) mtus: BTreeMap<String, u32>,
