@@ -6,5 +6,5 @@ mod query;
 mod upload;
 
 pub(crate) use self::document::Document;
-pub(crate) use self::query::{Query, filter_values, parse_time, until_filter};
+pub(crate) use self::query::{Query, filter_values, until_filter};
 pub(crate) use self::upload::upload;

@@ -16,7 +16,6 @@ use shoal_files::{SafeDir, Walk};
 use super::content::{Content, Description, Layer, LayerBlob};
 use super::{ImageStore, Lease, use_now};
 use crate::concurrency::cancel::CancelToken;
-use crate::error::ImageError;
 use crate::layer::Unpacked;
 use crate::oci::digest::Digest;
 use crate::oci::reference::Reference;
