@@ -49,8 +49,10 @@ pub(crate) fn check_builds(agent: &Agent, docker: &DockerCli) {
         docker.must(&["images", "-q", "--no-trunc", "-f", "dangling=1", "-f", "label=a"]),
         id
     );
-    let cached = docker.shell(&format!("tar -cC {dir} . | busybox bzip2 | docker build -"));
+    let cached =
+        docker.shell(&format!("tar -cC {dir} . | busybox bzip2 | docker build --cache-from app -"));
     assert!(cached.code == 0 && cached.stdout.contains("Using cache"), "{cached:#?}");
+    assert!(!cached.stdout.contains("docker.io"), "a local cache image should not be pulled");
 
     for (text, error) in [("FROM busybox\nRUN exit 7", "exit code 7"), ("FORM x", "Dockerfile:1")] {
         let failed = docker.shell(&format!("echo '{text}' | docker build -"));

@@ -38,10 +38,10 @@ impl BuildOutput {
             _ if self.is_quiet => Vec::new(),
             Some(Progress::Step(step)) => self.step(&step),
             Some(Progress::Log(log)) => self.log(log),
-            Some(Progress::Warning(warning)) => self.lines([format!(
-                "[Warning] {}: {} (line {})",
-                warning.rule, warning.message, warning.line
-            )]),
+            Some(Progress::Warning(warning)) => self.lines([match warning.line {
+                0 => format!("[Warning] {}", warning.message),
+                line => format!("[Warning] {}: {} (line {line})", warning.rule, warning.message),
+            }]),
             _ => Vec::new(),
         }
     }

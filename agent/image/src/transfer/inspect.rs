@@ -22,8 +22,7 @@ impl ImageStore {
         credentials: &RegistryCredentials,
     ) -> Result<InspectRemoteImageResponse, ImageError> {
         let image = reference.familiar();
-        // A client would deploy Docker Hub's image in place of a local build with the same name.
-        if !image.contains('/') && self.inner.catalog.current().is_created_locally(reference) {
+        if self.shadows_official_image(reference) {
             let (reference, host) = (reference.clone(), DOCKER_HUB.to_owned());
             return Err(RegistryError::NotFound { reference, host }.into());
         }

@@ -77,6 +77,12 @@ impl ImageStore {
         index.by_reference(tag).is_some() && index.pulled(tag) != Some(SystemTime::UNIX_EPOCH)
     }
 
+    /// Returns whether `name` has no slash and was created on this node. An image with that name on
+    /// Docker Hub is unrelated, and must not take its place.
+    pub(crate) fn shadows_official_image(&self, name: &Reference) -> bool {
+        !name.familiar().contains('/') && self.inner.catalog.current().is_created_locally(name)
+    }
+
     /// Returns whether the registry responds, but does not serve `reference` for `credentials`.
     pub async fn is_refused(
         &self,

@@ -132,7 +132,11 @@ impl RemoteCache {
     ) -> ImportedCache {
         let mut imported = ImportedCache::default();
         for name in &self.from {
-            let pulled = store.pull(name, &Platform::host(), credentials, |_| ()).await;
+            let local = store.resolve(&name.familiar()).await.ok().flatten();
+            let pulled = match local.filter(|_| store.shadows_official_image(name)) {
+                Some(image) => Ok(image),
+                None => store.pull(name, &Platform::host(), credentials, |_| ()).await,
+            };
             let loaded = match pulled {
                 Ok(image) => {
                     store.blocking("the build cache", move |store| read(store, &image)).await
