@@ -62,12 +62,12 @@ fn deploy(manager: &Agent, client: &str) {
     manager.must(&["stack", "deploy", "--timeout", "180s", "-f", &file, "app"]);
 }
 
-/// Imports an image with the Traefik binary and the libraries that it needs.
+/// Imports an image with the Traefik binary and the dynamic loader and libraries that it needs.
 fn import_traefik(agent: &Agent) {
     let root = agent.dir().join("traefik");
     shoal_tests::busybox_root(&root);
     std::fs::copy(current_docker_client("traefik"), root.join("bin/traefik")).unwrap();
-    let script = "ldd bin/traefik | grep -o '/[^ ]*' | xargs -r cp -L --parents -t .; tar cf ../traefik.tar .";
+    let script = "ldd /bin/sh bin/traefik | grep -o '/lib[^ ]*' | sort -u | xargs -r cp -L --parents -t .; tar cf ../traefik.tar .";
     let packed =
         Output::of(std::process::Command::new("sh").args(["-ec", script]).current_dir(&root));
     assert_eq!(packed.code, 0, "{packed:?}");
