@@ -39,7 +39,7 @@ fn announced_restart_causes_no_failover() {
     assert!(must(&cluster.managers[0], "node ls").contains("Ready (restarting)"));
     let status = cluster.managers[0].ctl(&["status"]).stdout;
     assert!(status.contains(&format!("(protocol {PROTOCOL_VERSION})")), "{status}");
-    assert!(!status.contains("disk"), "a restart should raise no alert: {status}");
+    assert!(!status.contains("restarting"), "a restart should raise no alert: {status}");
 
     cluster.workers[0].restart_worker();
     until_state(&cluster, "w1", "READY");

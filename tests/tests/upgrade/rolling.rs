@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use shoal_core::settings::NODE_DOWN_AFTER;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_tests::connectivity::get;
 use shoal_tests::traffic_generator::{Client, ClientMode};
-use shoal_tests::{Agent, Output, TestCluster, binary, serial_guard, until};
+use shoal_tests::{Agent, Output, TestCluster, binary, serial_guard, timeout_multiplier, until};
 
 use super::must;
 use crate::ingress::{Curl, deploy, internal_ca};
 
-/// How long each agent stays stopped. Without an announcement, its node would be marked down.
-const DOWNTIME: Duration = Duration::from_secs(6);
+/// How long each agent stays stopped after its node would be down without an announcement.
+const EXTRA_DOWNTIME: Duration = Duration::from_secs(3);
 
 #[test]
 #[ignore = "make test-upgrade"]
@@ -23,6 +24,8 @@ fn no_request_fails_and_no_container_restarts() {
     let old = PathBuf::from(std::env::var_os("SHOAL_UPGRADE_FROM").expect("run make test-upgrade"));
     let mut cluster =
         TestCluster::start_prepared(3, 2, &[], |agent| agent.set_program(old.join("agent")));
+    let down_after = NODE_DOWN_AFTER * timeout_multiplier();
+    must(&cluster.managers[0], &format!("cluster update --node-down-after {down_after:?}"));
     cluster.agents().iter().for_each(|agent| agent.import_packed("python"));
     let (outside, first) = (cluster.switch.host(50), &cluster.managers[0]);
     deploy(first, "shop", include_str!("rolling.yml"));
@@ -35,15 +38,11 @@ fn no_request_fails_and_no_container_restarts() {
     let ca = internal_ca(first);
     let mut https = outside.command("python3");
     https.args(["-c", include_str!("../ingress/client.py"), &ca]);
-    let mut clients = Vec::new();
     for agent in cluster.agents() {
         let target = format!("{}:8080", agent.host.address());
         Curl { from: &outside, to: &agent.host, ca: &ca }.expect("https://shop.lan/", "HTTP/2 200");
         until("the port is open", || get(&outside, &format!("http://{target}/")), Option::is_some);
         https.arg(agent.host.address());
-        clients.push(Client::start(&outside, &target, ClientMode::ReconnectLongTimeout));
-        // Loopback connections use the node's proxy process.
-        clients.push(Client::start(&agent.host, "127.0.0.1:8080", ClientMode::KeepAlive));
         must(agent, &format!("exec {} touch /start", client_container(agent)));
         must(agent, "run -d --name single busybox sleep 10000");
     }
@@ -57,12 +56,24 @@ fn no_request_fails_and_no_container_restarts() {
     for (step, index) in [3, (leader + 1) % 3, leader, (leader + 2) % 3, 4].into_iter().enumerate()
     {
         let agent = cluster.managers.iter_mut().chain(&mut cluster.workers).nth(index).unwrap();
+        let clients = [
+            Client::start(
+                &outside,
+                &format!("{}:8080", agent.host.address()),
+                ClientMode::ReconnectLongTimeout,
+            ),
+            // Loopback connections use the node's proxy process.
+            Client::start(&agent.host, "127.0.0.1:8080", ClientMode::KeepAlive),
+        ];
         agent.kill("-TERM");
-        std::thread::sleep(DOWNTIME);
+        std::thread::sleep(down_after + EXTRA_DOWNTIME);
         agent.set_program(binary("agent"));
         agent.restart_worker();
         cluster.wait_until_healthy();
         check_control_plane(&cluster, &old.join("ctl"), step);
+        for report in clients.map(Client::stop) {
+            assert!(report.requests > 10 && report.closed == 0, "step {step}: {report:?}");
+        }
         // The write fails if the client has exited, but its report is still readable.
         let _ = writeln!(https.stdin.as_ref().unwrap());
         assert_eq!(reports.next().unwrap().unwrap(), "ok", "step {step}");
@@ -70,9 +81,6 @@ fn no_request_fails_and_no_container_restarts() {
     }
 
     assert!(https.wait().unwrap().success());
-    for report in clients.into_iter().map(Client::stop) {
-        assert!(report.requests > 100 && report.closed == 0, "{report:?}");
-    }
     let (first, activated) = (&cluster.managers[0], format!("(protocol {PROTOCOL_VERSION})\n"));
     until(
         "the upgrade is complete",

@@ -13,6 +13,6 @@ services:
       - |
         get() { timeout 20 wget -q -O /dev/null http://web:8000/; }
         until [ -e /start ]; do sleep 0.2; done
-        while get; do echo ok; sleep 0.2; done
+        while get; do echo ok; sleep 0.5; done
     stop_grace_period: 0s
     deploy: {mode: global}
