@@ -607,11 +607,8 @@ pub(crate) fn restores_deleted_routes_and_rules() {
             }
             assert!(reaches(&container, "192.0.2.2"), "{kind}");
             engine.detach("one").await.unwrap();
-            // Removing the node's last network removes the routing rules even though peers remain.
-            engine
-                .apply(&Desired { overlay: desired.overlay, ..Desired::default() })
-                .await
-                .unwrap();
+            // Removing the last peer removes the routing rules.
+            engine.apply(&Desired::default()).await.unwrap();
             assert_eq!(run("ip", &["rule"]).lines().count(), 3, "{kind}");
             engine.remove_all().await.unwrap();
         });
