@@ -31,9 +31,19 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/containers/{id}/changes", get(changes))
 }
 
+/// Returns the absolute path, with `..` resolved lexically and a final `/` or `/.` kept.
 fn path(query: &Query) -> Result<String> {
     let path = query.get("path").ok_or_else(|| ApiError::bad_request("path cannot be empty"))?;
-    Ok(format!("/{}", path.trim_start_matches('/')))
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => names.truncate(names.len().saturating_sub(1)),
+            name => names.push(name),
+        }
+    }
+    names.extend(path.rsplit('/').next().filter(|last| matches!(*last, "" | ".")));
+    Ok(format!("/{}", names.join("/")))
 }
 
 fn path_error(status: Status, container: &str, path: &str) -> ApiError {
@@ -150,6 +160,13 @@ async fn changes(State(mut api): State<Api>, Path(container): Path<String>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn normalizes_paths_and_keeps_their_ending() {
+        let normalize = |text| path(&Query::new(&format!("path={text}"))).unwrap();
+        let paths = ["/", ".", "a//b/", "a/./b/.", "/../a/b/.."].map(normalize);
+        assert_eq!(paths, ["/", "/.", "/a/b/", "/a/b/.", "/a"]);
+    }
 
     #[test]
     fn converts_modes_to_go() {

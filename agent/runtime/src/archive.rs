@@ -58,7 +58,7 @@ const NAME: &str = "shoal-files";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Archive {
     /// Writes an archive of a path to standard output. The path itself is the first entry. A path
-    /// that ends in `/.` selects only the directory's contents.
+    /// that ends in `/.` is archived under the name `.`.
     Pack {
         /// The path in the container.
         path: PathBuf,
@@ -272,8 +272,12 @@ fn run(
         .map_err(|error| ArchiveError::Unreachable(error.to_string()))?;
     let root = PathResolver::new(root).with_mounts(writable, &sources.unconfined);
     match archive {
-        Archive::Pack { path, follow } => pack::pack(&root, path, *follow, io::stdout().lock()),
-        Archive::Export => pack::pack(&root, Path::new("/."), false, io::stdout().lock()),
+        Archive::Pack { path, follow } => {
+            pack::pack(&root, path, pack::entry_name(path), *follow, io::stdout().lock())
+        }
+        Archive::Export => {
+            pack::pack(&root, Path::new("/."), Path::new(""), false, io::stdout().lock())
+        }
         Archive::Stat(path) => stat::stat(&root, path, io::stdout().lock()),
         Archive::Unpack { path, keep_owners, owner, must_be_dir } => {
             let owner = owner.as_deref().map(resolve_owner).transpose()?;

@@ -54,8 +54,9 @@ fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
 pub fn scope(entry: &HistoryEntry) -> &'static str {
     // Nodes report the driver of their own volumes. Other volume events come from the managers.
     let is_record = entry.kind == "volume" && attribute(entry, "driver").is_empty();
-    let is_attachment = entry.kind == "network" && !attribute(entry, "container").is_empty();
-    if is_attachment || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
+    let is_local_network = entry.kind == "network"
+        && (attribute(entry, "type") == "bridge" || !attribute(entry, "container").is_empty());
+    if is_local_network || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
         "local"
     } else {
         "swarm"

@@ -109,6 +109,8 @@ fn copies_into_created_container(agent: &Agent, docker: &DockerCli) {
         id=$(docker create -u 7:8 busybox stat -c %u:%g /site/page)
         docker cp -a site $id:/; docker start -a $id
         docker cp -L $id:/site/link back; cat back
+        docker cp $id:/site/. contents; test -f contents/page
+        docker cp $id:/ rootfs; test -f rootfs/site/page
         docker diff $id | grep page; docker export $id | tar t | grep site/page",
         agent.dir().display()
     );

@@ -53,7 +53,7 @@ pub(super) async fn create(
 ) -> Result<(StatusCode, Json<Value>)> {
     super::detach_keys(&config.detach_keys)?;
     let exec = v1::ExecHeader {
-        container: api.container(&name).await?.0.id,
+        container: shoal_proto::docker_id(&api.container(&name).await?.0.id),
         command: config.cmd,
         env: config.env,
         working_dir: config.working_dir,

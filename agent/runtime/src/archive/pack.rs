@@ -11,10 +11,22 @@ use shoal_files::{Packer, Source, Walk, kind, regular};
 
 use super::{ArchiveError, PathResolver};
 
-/// Writes an archive of `path`. A path that ends in `/.` selects only the directory's contents.
+/// Returns the name of `path` in its archive. Docker clients replace exactly this prefix of each
+/// entry when they copy to a new name.
+pub(super) fn entry_name(path: &Path) -> &Path {
+    match path.file_name() {
+        _ if path.as_os_str().as_bytes().ends_with(b"/.") => Path::new("."),
+        Some(name) => Path::new(name),
+        None if path == Path::new("/") => Path::new("/"),
+        None => Path::new("."),
+    }
+}
+
+/// Writes an archive that contains `path` as `name`, or only its contents if `name` is empty.
 pub(super) fn pack(
     root: &PathResolver,
     path: &Path,
+    name: &Path,
     follow: bool,
     output: impl Write,
 ) -> Result<(), ArchiveError> {
@@ -30,13 +42,8 @@ pub(super) fn pack(
     if contents && !is_dir {
         return Err(ArchiveError::NotADir(path.display().to_string()));
     }
-    let name = match path.file_name() {
-        _ if contents => PathBuf::new(),
-        Some(name) => PathBuf::from(name),
-        None => PathBuf::from("."),
-    };
     let mut packer = Packer::new(io::BufWriter::with_capacity(256 << 10, output));
-    if !contents {
+    if !name.as_os_str().is_empty() {
         let source = match kind(&stat) {
             FileType::RegularFile => {
                 let file =
@@ -49,7 +56,7 @@ pub(super) fn pack(
         };
         let source = source.map_err(&failed)?;
         let stat = source.stat(&stat).map_err(&failed)?;
-        packer.add(&name, &stat, source).map_err(&failed)?;
+        packer.add(name, &stat, source).map_err(&failed)?;
     }
     if is_dir {
         let (dir, bound) = root.open_walk_root(path).map_err(&failed)?;

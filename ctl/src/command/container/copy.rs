@@ -107,7 +107,8 @@ async fn copy_from(
     let untrusted = untrusted_dirs(client, container).await?;
     let request = CopyFromContainerRequest {
         container: container.to_owned(),
-        path: path.to_owned(),
+        // The archive of `/` would have absolute names.
+        path: if Path::new(path) == Path::new("/") { "/." } else { path }.to_owned(),
         follow_link: args.follow_link,
     };
     let mut parts = client.containers.copy_from_container(request).await?.into_inner();

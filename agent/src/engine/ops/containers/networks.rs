@@ -61,7 +61,12 @@ impl ContainerOps {
             }
         };
         self.await_network(&id, true).await;
-        self.node().events.add("network", "create", (&id, &name), []);
+        self.node().events.add(
+            "network",
+            "create",
+            (&id, &name),
+            [("type".into(), "bridge".into())],
+        );
         Ok(v1::CreateNodeNetworkResponse { id })
     }
 
@@ -88,7 +93,12 @@ impl ContainerOps {
             .await
             .map_err(|error| OpError::Failed(format!("cannot remove network {name}: {error}")))?;
         self.await_network(&network.id, false).await;
-        self.node().events.add("network", "destroy", (&network.id, &name), []);
+        self.node().events.add(
+            "network",
+            "destroy",
+            (&network.id, &name),
+            [("type".into(), "bridge".into())],
+        );
         Ok(v1::RemoveNodeNetworkResponse {})
     }
 

@@ -82,7 +82,9 @@ impl Destination {
     /// means the destination itself, and `is_top_new` is whether this extraction created it.
     fn create_dir(&self, entry: &Entry, keep_all: bool, is_top_new: bool) -> io::Result<bool> {
         let is_new = match self.name.is_empty() {
-            true => is_top_new,
+            true if is_top_new => true,
+            // An existing destination keeps its owner and mode.
+            true => return Ok(false),
             false => match mkdirat(&self.dir, &self.name, Mode::RWXU) {
                 Ok(()) => true,
                 Err(Errno::EXIST) => false,
