@@ -117,7 +117,7 @@ fn invalid_requests_create_nothing(docker: &DockerCli) {
 fn services_keep_their_names_and_volumes(agent: &Agent, docker: &DockerCli) {
     agent.must(&words("service create --name db --stop-grace-period 0s --mount src=rows,dst=/rows busybox sleep 600"));
     docker.must_fail(&["stop", "db"], "No such container: db");
-    let id = docker.must(&["inspect", "-f", "{{.Id}}", "db.1"]);
+    let id = docker.must(&words("ps -q --no-trunc -f is-task=true"));
     assert_eq!(agent.must(&["exec", id.trim(), "hostname"]).trim(), &id[..12]);
     agent.must(&["service", "scale", "db=0"]);
     docker.must(&["volume", "create", "unused"]);

@@ -40,7 +40,7 @@ impl StandaloneContainers {
             return Ok(());
         }
         match task::find(self.node(), text) {
-            Ok(task) if task::name(&task) == text || text.contains(&task.id) => Ok(()),
+            Ok(task) if text.contains(&task.id) => Ok(()),
             Err(LookupError::Missing { .. }) => Ok(()),
             _ => Err(StandaloneError::Missing(text.to_owned())),
         }
