@@ -314,7 +314,6 @@ const IGNORED: [&str; 20] = [
     "services.*.credential_spec",
     "services.*.deploy.resources.reservations.devices.options",
     "services.*.develop",
-    "services.*.expose",
     "services.*.gpus.options",
     "services.*.isolation",
     "services.*.ports.app_protocol",

@@ -54,14 +54,29 @@ pub(super) fn read(
     }
     let shm = section.parsed("shm_size", log, super::deploy::bytes);
     spec.shm_size_bytes = shm.unwrap_or(0);
-    let path = section.key_path("expose");
-    for item in section.items("expose") {
-        let text = item.as_text().unwrap_or_default();
-        if let Err(rule) = port::check_expose(text) {
-            log.warn(item.location, format!("{path}: {text:?} is ignored: {rule}"));
-        }
+    let exposed = exposed_ports(section, log);
+    if !exposed.is_empty() {
+        spec.labels.insert(EXPOSE_LABEL.to_owned(), exposed.join(","));
     }
     spec
+}
+
+/// The label from which nodes report a task's exposed ports. Proxies such as Traefik select a
+/// container's port from them.
+const EXPOSE_LABEL: &str = "shoal.expose";
+
+fn exposed_ports(section: &mut Section<'_>, log: &mut Log) -> Vec<String> {
+    let (path, mut ports) = (section.key_path("expose"), Vec::new());
+    for item in section.items("expose") {
+        let text = item.as_text().unwrap_or_default();
+        match port::check_expose(text) {
+            Ok(()) => ports.push(text.to_owned()),
+            Err(rule) => {
+                log.warn(item.location, format!("{path}: {text:?} is ignored: {rule}"));
+            }
+        }
+    }
+    ports
 }
 
 fn working_dir(text: &str) -> Result<String, ValueError> {

@@ -79,10 +79,21 @@ fn add_task_image(summary: &mut ContainerSummary, task: &Task, image: Option<&Im
             target_port: port.target_port,
             ..PortSpec::default()
         });
-        let of_image = own.exposed_ports().iter().flatten();
-        let exposed = unpublished_ports(of_image, &Vec::from_iter(targets), &summary.ports);
+        let labeled = labeled_ports(spec);
+        let declared = own.exposed_ports().iter().flatten().chain(&labeled);
+        let exposed = unpublished_ports(declared, &Vec::from_iter(targets), &summary.ports);
         summary.ports.extend(exposed);
     }
+}
+
+/// Returns the ports that a compose file lists under `expose`, with the first port for a range.
+fn labeled_ports(spec: &ContainerSpec) -> Vec<String> {
+    let entries = spec.labels.get("shoal.expose").into_iter().flat_map(|list| list.split(','));
+    let first = |entry: &str| {
+        let (ports, protocol) = entry.split_once('/').unwrap_or((entry, "tcp"));
+        format!("{}/{protocol}", ports.split('-').next().unwrap_or_default())
+    };
+    entries.map(first).collect()
 }
 
 /// Returns the image that a task was created from. If its snapshot is gone, resolves `name`
