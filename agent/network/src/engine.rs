@@ -392,7 +392,7 @@ impl Engine {
         applied: &mut Applied,
         views: &[FirewallModel],
     ) -> Result<(), NetworkError> {
-        let in_use = views.iter().filter(|view| !view.networks.is_empty());
+        let in_use = views.iter().filter(|view| view.is_in_use());
         let families: Vec<Family> = in_use.map(|view| view.family).collect();
         if views.iter().all(FirewallModel::is_idle) {
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };

@@ -202,7 +202,10 @@ impl FirewallModel {
             .get(&Family::V6)
             .is_some_and(|restricted_devices| !restricted_devices.is_empty());
         let v6 = host.has_ipv6
-            && (is_closed || !desired.networks.is_empty() || desired.http_backends.is_some());
+            && (is_closed
+                || marks.iter().next().is_some()
+                || !desired.networks.is_empty()
+                || desired.http_backends.is_some());
         let families = [Some(Family::V4), v6.then_some(Family::V6)];
         let view = |family| Self::for_family(family, desired, marks, host);
         families.into_iter().flatten().map(view).collect()
@@ -214,6 +217,12 @@ impl FirewallModel {
             && self.restricted_devices.is_empty()
             && !self.has_peers()
             && self.http_backends.is_none()
+    }
+
+    /// Returns whether the family needs the full rules. The overlay carries IPv4 even without
+    /// networks.
+    pub(crate) fn is_in_use(&self) -> bool {
+        !self.networks.is_empty() || (self.family == Family::V4 && self.has_peers())
     }
 
     /// Returns whether there are peers, which trust this node's overlay traffic.

@@ -27,20 +27,15 @@ impl Rules {
         self.tables.is_empty()
     }
 
-    /// Builds the rules for `view`. Without networks, only the rules that protect this node and its
-    /// peers are generated.
+    /// Builds the rules for `view`. A family that is not in use gets only those that protect the host.
     pub(super) fn new(chains: &Chains, names: &InstanceNames, view: &FirewallModel) -> Self {
         let rules = Self::empty(view.family);
         let mut builder = RuleBuilder { chains, names, view, rules };
         builder.confine_ingress_proxy();
-        if view.networks.is_empty() {
-            match view.family {
-                Family::V6 => {
-                    builder.drop_ipv6();
-                    builder.idle_ports();
-                }
-                Family::V4 if view.has_peers() => builder.block_host_vxlan(),
-                Family::V4 => {}
+        if !view.is_in_use() {
+            if view.family == Family::V6 {
+                builder.drop_ipv6();
+                builder.idle_ports();
             }
             builder.restrict_host_forwarding();
             return builder.rules;

@@ -238,7 +238,7 @@ impl Table {
 fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
     let family = view.family;
     let table = family.expand(&format!("FAMILY {}", names.table()));
-    if view.networks.is_empty() {
+    if !view.is_in_use() {
         let template = family.expand(&minimal_table(names, view, &table));
         let (chains, own) = Default::default();
         let mut parts = <[Vec<String>; DYNAMIC_SETS.len()]>::default();
@@ -504,7 +504,7 @@ impl Family {
     }
 }
 
-/// Returns the table for a family that no network uses. It only protects this node and its peers.
+/// Returns the table for a family that is not in use. It only protects this node.
 fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> String {
     let mut text = format!("table {table} {{}}\ndelete table {table}\ntable {table} {{\n");
     if view.family == Family::V6 {
@@ -521,16 +521,9 @@ fn minimal_table(names: &InstanceNames, view: &FirewallModel, table: &str) -> St
         text.push_str(restricted);
         text.push_str("  }\n");
     }
-    if view.family == Family::V4 && view.has_peers() {
-        text.push_str(&BLOCK_HOST_VXLAN.replace("    UNTRACK_VXLAN_OUT\n", ""));
-    }
     confine_ingress_proxy(&mut text, view);
     text.push_str("}\n");
-    text.replace("VETHS", &names.veths())
-        .replace("OVERLAY_DEVICE", &names.overlay())
-        .replace("OVERLAY_PORT", &overlay::PORT.to_string())
-        .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
-        .replace("ENCAPSULATED_MARK", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
+    text.replace("VETHS", &names.veths()).replace("OVERLAY_DEVICE", &names.overlay())
 }
 
 /// Appends the sets of interfaces that had forwarding disabled before the engine enabled it.

@@ -247,7 +247,7 @@ impl RuleBuilder<'_> {
     }
 
     /// Blocks host processes from sending forged overlay packets.
-    pub(super) fn block_host_vxlan(&mut self) {
+    fn block_host_vxlan(&mut self) {
         let vxlan = format!("-p udp -m udp --dport {}", overlay::PORT);
         let forged = format!(
             "{FROM_LOCAL_PROCESS} -m mark ! --mark {:#x} -j DROP",

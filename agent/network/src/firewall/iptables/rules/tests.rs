@@ -198,7 +198,10 @@ fn protects_host_and_peers_without_networks() {
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
     let restricted_devices = vec![device("br0", true), device("eth0", false)];
     let peers = Some(others(address(1, 12)));
-    assert_text(&FirewallModel { peers, restricted_devices, ..idle }, "no_networks.rules");
+    let member = rules(&FirewallModel { peers, ..idle.clone() });
+    let text = restore_script::full_rewrite(&chains(), &Listing::default(), &member);
+    assert!(text.contains("-A SHOAL-VXLAN-IN -j DROP"), "{text}");
+    assert_text(&FirewallModel { restricted_devices, ..idle }, "no_networks.rules");
 }
 
 #[test]

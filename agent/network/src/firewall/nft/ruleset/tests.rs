@@ -137,26 +137,28 @@ fn overlay_with(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     (overlay, marks)
 }
 
-/// Returns the script for a host that has a peer and whose interfaces had forwarding disabled.
-fn restricted_script(networks: Vec<Network>) -> String {
+/// Returns the script for a host whose interfaces had forwarding disabled.
+fn restricted_script(networks: Vec<Network>, peers: &[u8]) -> String {
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
     let restricted_devices = vec![device("br0", true), device("eth0", false)];
     let restricted_devices =
         [Family::V4, Family::V6].map(|family| (family, restricted_devices.clone())).into();
     let host = HostState { has_ipv6: true, restricted_devices, ..HostState::default() };
-    let (overlay, marks) = overlay_with(&[12], &[]);
+    let (overlay, marks) = overlay_with(peers, &[]);
     let desired = Desired { networks, overlay: Some(overlay), ..Desired::default() };
     Rules::new(&InstanceNames::new(""), &FirewallModel::all(&desired, &marks, &host)).script()
 }
 
 #[test]
 fn protects_host_and_peers_without_networks() {
-    assert_script(&restricted_script(Vec::new()), "no_networks.nft");
+    assert_script(&restricted_script(Vec::new(), &[]), "no_networks.nft");
+    let member = restricted_script(Vec::new(), &[12]);
+    assert!(member.contains("udp dport 2377 drop") && member.contains("vxlan_output"), "{member}");
 }
 
 #[test]
 fn does_not_forward_non_container_traffic() {
-    let script = restricted_script(vec![network(1)]);
+    let script = restricted_script(vec![network(1)], &[12]);
     let rules = "    ip saddr @subnets drop\n    iifname . oifname @bridges accept\n    \
                  ct state established,related accept\n    ct status dnat accept\n    \
                  iifname @no_forward drop\n  }\n";
