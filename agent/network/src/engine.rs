@@ -297,11 +297,13 @@ impl Engine {
             desired.networks.iter().map(|one| one.id.clone()).collect();
         self.shared.applied_networks.send_modify(|ids| ids.retain(|id| networks.contains(id)));
         let before = applied.desired.as_ref().map(|before| &before.networks);
+        // A removed subnet keeps its route until its rules are gone. Packets that peers still send to
+        // it would otherwise follow the default route, unencrypted.
+        let removed = before.into_iter().flatten().filter(|old| !networks.contains(&old.id));
+        let removed: Vec<Network> = removed.cloned().collect();
         if before != Some(&desired.networks) {
-            let had = before.into_iter().flatten().map(|network| network.id.as_str());
-            let gone = had.filter(|id| desired.networks.iter().all(|network| network.id != *id));
-            self.detach_from(&gone.collect::<Vec<_>>()).await?;
-            self.ensure_gateways(&desired.networks).await?;
+            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>()).await?;
+            self.ensure_gateways(&[&desired.networks[..], &removed].concat()).await?;
             applied.host.restricted_devices = self.restricted_devices().await?;
         }
         // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
@@ -361,6 +363,9 @@ impl Engine {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
         self.apply_rules(&mut applied, &views).await?;
+        if !removed.is_empty() {
+            self.ensure_gateways(&desired.networks).await?;
+        }
         applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
         applied.are_routes_verified = false;

@@ -75,8 +75,14 @@ impl Container {
         found
     }
 
+    /// Discards the datagrams of earlier probes that arrived late.
+    fn discard_received(&self) {
+        self.has_received(&[]);
+    }
+
     /// Returns whether a datagram from this container reaches `other`.
     pub(crate) fn reaches(&self, other: &Self) -> bool {
+        other.discard_received();
         self.socket.send_to(MARKER, (other.address, PORT)).is_ok() && other.has_received(MARKER)
     }
 
@@ -191,6 +197,7 @@ pub(crate) fn inject(
     ip[10..12].copy_from_slice(&(!((sum & 0xffff) + (sum >> 16)) as u16).to_be_bytes());
     let udp = [PORT, PORT, 8 + PAYLOAD.len() as u16, 0].map(u16::to_be_bytes).concat();
     let socket = inside(&attacker.namespace(), || UdpSocket::bind((source, 0)).unwrap());
+    to.1.discard_received();
     socket.send_to(&[&vxlan[..], &ethernet, &ip, &udp, PAYLOAD].concat(), (node, 2377)).unwrap();
     to.1.has_received(PAYLOAD)
 }
