@@ -302,7 +302,8 @@ impl Engine {
         let removed = before.into_iter().flatten().filter(|old| !networks.contains(&old.id));
         let removed: Vec<Network> = removed.cloned().collect();
         if before != Some(&desired.networks) {
-            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>()).await?;
+            self.detach_from(&removed.iter().map(|old| old.id.as_str()).collect::<Vec<_>>())
+                .await?;
             self.ensure_gateways(&[&desired.networks[..], &removed].concat()).await?;
             applied.host.restricted_devices = self.restricted_devices().await?;
         }

@@ -44,7 +44,10 @@ fn down_node_gets_connections_only_as_last_resort() {
         (
             agent.serving_count(),
             agent.endpoints.len(),
-            agent.peers.values().any(|peer| peer.heartbeat_expired),
+            agent
+                .peers
+                .values()
+                .any(|peer| peer.heartbeat_expired && peer.node_id != HERE.to_string()),
         )
     };
     assert_eq!(note(&mut cluster, 2, NodeState::Down), (1, 2, true));
