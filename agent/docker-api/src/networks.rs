@@ -42,7 +42,14 @@ fn view(mut found: GetNetworkResponse) -> Value {
     for container in &mut found.allocated {
         container.id = docker_id(&container.id);
     }
-    inspect_json::network(&found).to_json()
+    let mut shown = inspect_json::network(&found).to_json();
+    let containers =
+        shown["Containers"].as_object_mut().into_iter().flat_map(|all| all.values_mut());
+    for container in containers.filter_map(Value::as_object_mut) {
+        // Only `ctl` has this field.
+        container.remove("Holder");
+    }
+    shown
 }
 
 fn view_without_containers(network: Option<Network>) -> Value {
