@@ -299,7 +299,7 @@ impl Schema {
 
 /// Attributes that are accepted but ignored. Docker Compose also ignores them when deploying on
 /// Linux.
-const IGNORED: [&str; 20] = [
+const IGNORED: [&str; 19] = [
     "models.*",
     "networks.*.ipam.options",
     "services.*.attach",
