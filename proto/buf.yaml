@@ -17,6 +17,7 @@ lint:
       - proto/shoal/v1/build.proto
       - proto/shoal/v1/container.proto
       - proto/shoal/v1/control.proto
+      - proto/shoal/v1/encryption.proto
       - proto/shoal/v1/types.proto
     # These services deliberately share messages, such as ContainerRequest and LogEntry.
     RPC_REQUEST_RESPONSE_UNIQUE: &shared_messages
