@@ -325,6 +325,8 @@ impl Engine {
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
         let unreachable = &applied.host.unreachable | &valid.peers_without_key();
         let reachable = valid.without_endpoints_on(&unreachable).with_fallback_endpoints();
+        // The tunnel binds its port first, so that no service can take it by publishing it.
+        let tunnel_error = self.apply_encryption(&mut applied, &valid).await?;
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
@@ -350,7 +352,6 @@ impl Engine {
         // A node without networks has an overlay too, so that its paths can be checked.
         let others = valid.overlay.as_ref();
         let Shared { netlink, names, .. } = &*self.shared;
-        let tunnel_error = self.apply_encryption(&mut applied, &valid).await?;
         // Set up the overlay first, so that no rule forwards to an address without a route. A
         // failure does not affect local containers.
         let (path_mtus, device) = (applied.host.path_mtus.clone(), names.overlay());

@@ -374,6 +374,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("OWN_ADDRESS", &own_address)
         .replace("OVERLAY_HEADER", &format!("{:#x}{:08x}", overlay::HEADER[0], overlay::HEADER[1]))
         .replace("OVERLAY_PORT", &overlay::PORT.to_string())
+        .replace("WIREGUARD_PORT", &shoal_proto::net::WIREGUARD_PORT.to_string())
         .replace("FROM_LOCAL_PROCESS", FROM_LOCAL_PROCESS)
         .replace("ENCAPSULATED_MARK", &format!("{:#x}", conntrack_marks::ENCAPSULATED_MARK))
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))

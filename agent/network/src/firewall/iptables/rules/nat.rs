@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use shoal_proto::net::WIREGUARD_PORT;
+
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::chains::Table;
 use crate::firewall::iptables::load_balance;
@@ -55,6 +57,9 @@ impl RuleBuilder<'_> {
             // Route probe replies and ICMP errors, which quote user data, through the overlay.
             let icmp_reply = format!("-p icmp -m conntrack --ctdir REPLY {back}");
             self.add(Table::Mangle, "OUTPUT", icmp_reply);
+            // WireGuard packets would loop if a peer moved its endpoint to a container's address.
+            let looped = format!("-o {device} -p udp -m udp --sport {WIREGUARD_PORT} -j DROP");
+            self.add(Table::Mangle, "OUTPUT", looped);
             if let Some(private) = others.private_addr {
                 let probe = format!("-d {} -i {device}", others.local_addr);
                 self.add(

@@ -217,6 +217,9 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 /// another container's. Replies to reachability probes return through the overlay.
 ///
 /// ICMP errors also return through the overlay, because they quote user data.
+///
+/// WireGuard packets must not enter the overlay. They would loop and multiply if a peer moved its
+/// endpoint to a container's address.
 pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @peer_containers snat FAMILY to OWN_ADDRESS
@@ -226,6 +229,10 @@ pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
   chain snat_to_node {
     meta l4proto { tcp, udp, sctp } snat FAMILY to OWN_ADDRESS:EPHEMERAL
     snat FAMILY to OWN_ADDRESS
+  }
+  chain drop_tunnel_loops {
+    type filter hook output priority filter - 1; policy accept;
+    udp sport WIREGUARD_PORT oifname "OVERLAY_DEVICE" drop
   }
   chain mark_icmp_replies {
     type route hook output priority mangle; policy accept;
