@@ -430,7 +430,8 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),
-        key_file: config.data_dir.join("agent/wireguard.key"),
+        // The key belongs to the node's identity, so a reset must delete it too.
+        key_file: config.data_dir.join("node/wireguard.key"),
         resolv_conf: PathBuf::from("/etc/resolv.conf"),
         program: runtime.binary_path(),
         firewall: config.firewall,

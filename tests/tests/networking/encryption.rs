@@ -132,6 +132,8 @@ fn a_node_that_cannot_encrypt_blocks_the_switch_or_gets_no_tasks() {
 
     drop(squatter);
     until("the worker recovers", nodes, |nodes| !nodes.contains("cannot encrypt"));
+    // A reset deletes this directory. A surviving key would be rejected as a duplicate on rejoining.
+    assert!(cluster.workers[0].dir().join("data/node/wireguard.key").exists());
 }
 
 #[test]
