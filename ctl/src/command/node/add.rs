@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use shoal_proto::v1::{
-    GetInfoRequest, GetJoinTokenRequest, GetNodeRequest, ListBuildCacheRequest, Node, NodeRole,
-    NodeState,
+    CheckNetworkRequest, GetInfoRequest, GetJoinTokenRequest, GetNodeRequest,
+    ListBuildCacheRequest, Node, NodeRole, NodeState,
 };
 use shoal_rpc::client::SshTarget;
 use tonic::Code;
@@ -30,6 +30,8 @@ const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"
 sudo -n true 2>/dev/null || { echo "error log in as root, or as a user who can use sudo without a password"; exit 1; }
 exec sudo -n "$@""#;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a new node to exchange keys and complete its WireGuard handshakes.
+const OVERLAY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Options for `ctl node add`.
@@ -99,7 +101,29 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
         spec.role()
     );
     output::line(format!("{name} is ready as a {} at {address}", spec.role()))?;
+    warn_about_broken_paths(client, &id, name).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Warns if the overlay does not reach the node, as when a firewall blocks only UDP.
+async fn warn_about_broken_paths(client: &mut Client, id: &str, name: &str) {
+    let started = Instant::now();
+    let problem = loop {
+        let request = CheckNetworkRequest { node: id.to_owned() };
+        let problem = match client.stats.check_network(request).await {
+            Ok(response) => {
+                let mut paths = response.into_inner().paths.into_iter();
+                let Some(broken) = paths.find(|path| !path.remedy.is_empty()) else { return };
+                format!("containers on {name} cannot reach all nodes: {}", broken.remedy)
+            }
+            Err(status) => format!("cannot test the network of {name}: {}", status.message()),
+        };
+        if started.elapsed() > OVERLAY_TIMEOUT {
+            break problem;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    output::warnings(&[format!("{problem}; see \"ctl network check {name}\"")]);
 }
 
 /// Runs the host script, and returns the host's node ID.

@@ -43,7 +43,7 @@ check_host() {
             step "warning: cannot connect to the manager at $manager"
         fi
     done
-    [ -n "$is_reachable" ] || fail "the host cannot reach a manager ($managers); open that TCP port and UDP port 2377 between all nodes"
+    [ -n "$is_reachable" ] || fail "the host cannot reach a manager ($managers); open that TCP port and UDP ports 2377 and 2378 between all nodes"
 }
 
 install_shoal() {
