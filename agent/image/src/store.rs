@@ -414,6 +414,12 @@ impl ImageStore {
         self.inner.content.snapshot(id).is_some()
     }
 
+    /// Returns the ID of the image that a snapshot is based on, without reading from disk.
+    #[must_use]
+    pub fn snapshot_image_id(&self, id: &str) -> Option<Digest> {
+        self.inner.content.snapshot(id)?.1.image
+    }
+
     /// Returns the sorted IDs of the snapshots that start with `prefix`.
     #[must_use]
     pub fn snapshots_with_prefix(&self, prefix: &str) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Builds the responses for container listings and `inspect`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use oci_spec::image::{Config, ImageConfiguration};
 use shoal_image::Image;
@@ -43,11 +44,15 @@ pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary])
     }
     let tasks = task::all(node).into_iter().map(|task| (task.id.clone(), task));
     let tasks: BTreeMap<String, Task> = tasks.collect();
+    // Loading an image reads and parses its config, so replicas share the result.
+    let mut images: BTreeMap<_, Option<Image>> = BTreeMap::new();
     for one in shown {
-        if let Some(task) = tasks.get(&one.task_id) {
-            let image = image_of(node, &task.id, &one.image).await;
-            add_task_image(one, task, image.as_ref());
-        }
+        let Some(task) = tasks.get(&one.task_id) else { continue };
+        let image = match images.entry((node.images.snapshot_image_id(&task.id), one.image.clone())) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(image_of(node, &task.id, &one.image).await),
+        };
+        add_task_image(one, task, image.as_ref());
     }
 }
 
