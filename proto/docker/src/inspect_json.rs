@@ -14,6 +14,7 @@ pub use container::container;
 pub use container_summary::container_summary;
 pub use image::{image, image_summary};
 pub use network_volume::{network, volume};
+pub use service_container::mount_spec;
 pub use service_spec::service_spec;
 
 use shoal_proto::{ProtoDuration, Timestamp};

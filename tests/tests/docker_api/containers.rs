@@ -14,6 +14,7 @@ fn cli_manages_containers_and_volumes() {
     let docker = agent.docker();
     check_containers(&agent, &docker);
     inspect_repeats_the_create_request(&docker);
+    recreates_a_container_of_ctl(&agent, &docker);
     invalid_requests_create_nothing(&docker);
     services_keep_their_names_and_volumes(&agent, &docker);
 }
@@ -84,14 +85,28 @@ fn inspect_repeats_the_create_request(docker: &DockerCli) {
     for (key, value) in host.as_object().unwrap() {
         assert_eq!(first["HostConfig"][key], *value, "{key}");
     }
-    // Watchtower and Portainer recreate a container from its inspect response.
-    let mut request = first["Config"].clone();
-    request["HostConfig"] = first["HostConfig"].clone();
-    request["NetworkingConfig"]["EndpointsConfig"] = first["NetworkSettings"]["Networks"].clone();
-    let second = create(docker, &request);
+    let second = recreate(docker, &first);
     for key in ["Config", "HostConfig", "Mounts"] {
         assert_eq!(first[key], second[key], "{key}");
     }
+}
+
+/// Creates a container from an inspect response, as Watchtower and Portainer do.
+fn recreate(docker: &DockerCli, found: &Value) -> Value {
+    let mut request = found["Config"].clone();
+    request["HostConfig"] = found["HostConfig"].clone();
+    request["NetworkingConfig"]["EndpointsConfig"] = found["NetworkSettings"]["Networks"].clone();
+    create(docker, &request)
+}
+
+fn recreates_a_container_of_ctl(agent: &Agent, docker: &DockerCli) {
+    agent.must(&words("run -d --name native --tmpfs /scratch busybox sleep 600"));
+    let first = docker.json(&["inspect", "native"])[0].take();
+    let second = recreate(docker, &first);
+    assert_eq!(first["Mounts"], second["Mounts"]);
+    let mac = "/NetworkSettings/Networks/bridge/MacAddress";
+    assert_ne!(first.pointer(mac), second.pointer(mac));
+    docker.must(&["rm", "-f", "native"]);
 }
 
 fn invalid_requests_create_nothing(docker: &DockerCli) {

@@ -5,11 +5,12 @@ use std::time::SystemTime;
 use axum::extract::{Path, State};
 use serde_json::{Map, Value, json};
 use shoal_docker::filter::{ancestor, container as filter};
-use shoal_docker::inspect_json;
 use shoal_docker::status::is_up;
+use shoal_docker::{inspect_json, mount};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerSummary, InspectContainerRequest, ListContainersRequest,
+    ContainerConfig, ContainerSpec, ContainerSummary, InspectContainerRequest,
+    ListContainersRequest, Mount,
 };
 use shoal_proto::{TaskId, docker_id};
 
@@ -78,6 +79,9 @@ pub(super) async fn inspect(
     let mut shown = inspect_json::container(&found).to_json();
     shown["Id"] = docker_id(&summary.id).into();
     let sent: Value = serde_json::from_str(&config.docker_settings).unwrap_or_default();
+    if let Some(spec) = config.spec.as_ref().filter(|_| sent.is_null()) {
+        add_native_settings(&mut shown["HostConfig"], spec);
+    }
     for section in ["Config", "HostConfig"] {
         for (key, value) in sent[section].as_object().into_iter().flatten() {
             shown[section][key] = value.clone();
@@ -92,6 +96,29 @@ pub(super) async fn inspect(
     }
     add_endpoint_settings(&mut shown["NetworkSettings"]["Networks"], summary, config);
     Ok(Json(shown))
+}
+
+/// Adds the mount options and devices of a container that no Docker client created, so that
+/// recreating it does not lose them.
+fn add_native_settings(host: &mut Value, spec: &ContainerSpec) {
+    let (mut binds, mut mounts) = (Vec::new(), Vec::new());
+    let view = |one: &Mount| inspect_json::mount_spec(one).to_json();
+    for one in &spec.mounts {
+        let mode = if one.read_only { ":ro" } else { "" };
+        let short = format!("{}:{}{mode}", one.source, one.target);
+        let is_exact = mount::volume(&short).is_ok_and(|parsed| view(&parsed) == view(one));
+        if !is_exact {
+            mounts.push(view(one));
+        } else if !one.source.is_empty() {
+            // Anonymous volumes are in `Config.Volumes`.
+            binds.push(short);
+        }
+    }
+    host["Binds"] = json!(binds);
+    host["Mounts"] = json!(mounts);
+    if !spec.cdi_devices.is_empty() {
+        host["DeviceRequests"] = json!([{ "Driver": "cdi", "DeviceIDs": spec.cdi_devices }]);
+    }
 }
 
 /// Adds the requested settings of each interface, which clients copy when they recreate a container.

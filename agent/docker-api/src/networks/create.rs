@@ -151,9 +151,9 @@ fn set_driver(
 fn check_harmless(name: &str, value: &str) -> Result<()> {
     let Some(option) = name.strip_prefix("com.docker.network.") else { return Ok(()) };
     let alternative = match (option, value) {
-        ("bridge.name" | "driver.overlay.vxlanid_list", _)
+        ("bridge.name" | "driver.overlay.vxlanid_list" | "enable_ipv6", _)
         | ("bridge.enable_icc" | "bridge.enable_ip_masquerade" | "enable_ipv4", "true" | "1")
-        | ("bridge.default_bridge" | "enable_ipv6", "false" | "0")
+        | ("bridge.default_bridge", "false" | "0")
         | ("bridge.gateway_mode_ipv4" | "bridge.gateway_mode_ipv6", "nat")
         | ("bridge.host_binding_ipv4", "0.0.0.0") => return Ok(()),
         ("bridge.enable_icc", _) => "put the containers on separate networks",

@@ -1,6 +1,7 @@
 //! Attaches containers to networks, when they are created and later.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use axum::extract::{Path, State};
 use serde::Deserialize;
@@ -29,6 +30,8 @@ struct Endpoint {
     links: Vec<String>,
     aliases: Vec<String>,
     mac_address: String,
+    /// The previous address, if the client copied the settings from an inspect response.
+    ip_address: String,
     driver_opts: BTreeMap<String, String>,
     gw_priority: i32,
 }
@@ -96,7 +99,19 @@ fn exclusive_mode(name: &str) -> ApiError {
 }
 
 impl Endpoint {
-    fn into_proto(self, network: String) -> Result<ContainerNetwork> {
+    /// Returns whether the MAC address is the one that Shoal derived from the previous IP address.
+    fn has_derived_mac(&self) -> bool {
+        self.ip_address.parse::<Ipv4Addr>().is_ok_and(|address| {
+            let [a, b, c, d] = address.octets();
+            self.mac_address == format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+        })
+    }
+
+    fn into_proto(mut self, network: String) -> Result<ContainerNetwork> {
+        // The next container to get the previous IP address would have the same MAC address.
+        if self.has_derived_mac() {
+            self.mac_address.clear();
+        }
         let mut interface = InterfaceSpec {
             gateway_priority: self.gw_priority,
             link_local: self.ipam_config.link_local_ips,

@@ -44,7 +44,7 @@ pub(super) fn container_spec(spec: &ContainerSpec) -> Value {
         "TTY": spec.tty,
         "OpenStdin": Value::from(spec.open_stdin).or_omitted(),
         "ReadOnly": spec.read_only,
-        "Mounts": spec.mounts.iter().map(mount).collect::<Vec<_>>(),
+        "Mounts": spec.mounts.iter().map(mount_spec).collect::<Vec<_>>(),
         "StopGracePeriod": grace.map_or(Value::OMITTED, Value::from),
         "Healthcheck": spec.healthcheck.as_ref().map_or(Value::OMITTED, healthcheck),
         "Hosts": list(hosts.map(|(name, address)| format!("{address} {name}"))),
@@ -108,7 +108,8 @@ fn references(spec: &ContainerSpec, kind: PayloadKind, [id, name]: [&'static str
     }))
 }
 
-fn mount(mount: &Mount) -> Value {
+/// Converts a mount to Docker's `mount.Mount`.
+pub fn mount_spec(mount: &Mount) -> Value {
     let (kind, key, options) = match mount.r#type() {
         MountType::Volume => ("volume", "VolumeOptions", volume_options(mount)),
         MountType::Bind => ("bind", "BindOptions", bind_options(mount)),

@@ -48,7 +48,8 @@ pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary])
     let mut images: BTreeMap<_, Option<Image>> = BTreeMap::new();
     for one in shown {
         let Some(task) = tasks.get(&one.task_id) else { continue };
-        let image = match images.entry((node.images.snapshot_image_id(&task.id), one.image.clone())) {
+        let image = match images.entry((node.images.snapshot_image_id(&task.id), one.image.clone()))
+        {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(image_of(node, &task.id, &one.image).await),
         };
