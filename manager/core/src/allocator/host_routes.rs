@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use shoal_proto::v1::NodeRole;
 
-use crate::store::{Node, Store};
+use crate::store::{Network, Node, Store};
 
 /// Minimum prefix length of a route that blocks allocation. Wider routes, such as a VPN's
 /// `0.0.0.0/1` and `128.0.0.0/1`, act as default routes and would block every subnet.
@@ -27,6 +27,12 @@ impl RouteSet {
 
     pub(super) fn from_managers(store: &Store) -> Self {
         Self::from_nodes(store.nodes().filter(|node| node.effective_role() == NodeRole::Manager))
+    }
+
+    /// Indexes the subnets of `networks`.
+    pub(super) fn from_networks<'a>(networks: impl IntoIterator<Item = &'a Arc<Network>>) -> Self {
+        let subnets = networks.into_iter().flat_map(|one| [one.subnet, one.subnet6.map(IpNet::V6)]);
+        Self(IpNet::aggregate(&subnets.flatten().collect()))
     }
 
     /// Returns whether any route overlaps `range`.

@@ -89,11 +89,13 @@ struct SubnetCandidates<'a> {
     store: &'a Store,
     spec: &'a NetworkSpec,
     manager_routes: RouteSet,
+    cluster_subnets: RouteSet,
+    local_subnets: RouteSet,
 }
 
 impl<'a> SubnetCandidates<'a> {
     fn new(store: &'a Store, spec: &'a NetworkSpec) -> Self {
-        Self { store, spec, manager_routes: RouteSet::from_managers(store) }
+        Self { store, spec, manager_routes: RouteSet::from_managers(store), cluster_subnets: RouteSet::from_networks(other_cluster_networks(store, spec)), local_subnets: RouteSet::from_networks(local_networks(store, spec)) }
     }
 
     /// Returns the subnets of `pool` that overlap no other network.
@@ -103,7 +105,7 @@ impl<'a> SubnetCandidates<'a> {
             pool.subnets(length).into_iter().flatten(),
             length - pool.prefix_len(),
         )
-        .filter(|range| overlapping_network(self.store, self.spec, (*range).into()).is_none())
+        .filter(|range| !self.cluster_subnets.overlaps(*range))
     }
 
     /// Returns the unused subnets of `pool` that overlap no manager's routes.
@@ -119,7 +121,7 @@ impl<'a> SubnetCandidates<'a> {
         let routed = RouteSet::from_nodes(self.store.nodes());
         pools.next()?.chain(pools.flatten().take(1)).find(|range| {
             !routed.overlaps(*range)
-                && overlapping_local(self.store, self.spec, (*range).into()).is_none()
+                && !self.local_subnets.overlaps(*range)
         })
     }
 
@@ -129,11 +131,11 @@ impl<'a> SubnetCandidates<'a> {
         let descending = |pool: Ipv4Net| {
             Vec::from_iter(pool.subnets(PREFIX_LENGTH).into_iter().flatten()).into_iter().rev()
         };
+        let node = self.spec.node_id.parse().ok().and_then(|id| self.store.node(id));
+        let own_routes = RouteSet::from_nodes(node);
         let first_outside = |routed: &RouteSet| {
-            POOLS.into_iter().flat_map(descending).find(|range| {
-                !routed.overlaps(*range)
-                    && overlap(self.store, self.spec, (*range).into()).is_none()
-            })
+            let taken = [routed, &own_routes, &self.cluster_subnets, &self.local_subnets];
+            POOLS.into_iter().flat_map(descending).find(|range| !taken.iter().any(|set| set.overlaps(*range)))
         };
         first_outside(&RouteSet::from_nodes(self.store.nodes()))
             .or_else(|| first_outside(&self.manager_routes))
@@ -190,8 +192,8 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let (node, route) = routes(store, spec, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
-    overlapping_local(store, spec, subnet)
-        .or_else(|| overlapping_network(store, spec, subnet))
+    first_overlap(local_networks(store, spec).into_iter(), subnet).map(|network| format!("the local {network}"))
+        .or_else(|| first_overlap(other_cluster_networks(store, spec), subnet))
         .or_else(route)
 }
 
@@ -199,29 +201,18 @@ fn overlaps(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-/// Describes another cluster network that overlaps `subnet`, if any.
-pub(super) fn overlapping_network(
-    store: &Store,
-    spec: &NetworkSpec,
-    subnet: IpNet,
-) -> Option<String> {
-    first_overlap(store.cluster_networks().filter(|network| network.spec.name != spec.name), subnet)
+/// Returns the cluster networks except the one that `spec` describes.
+pub(super) fn other_cluster_networks<'a>(store: &'a Store, spec: &'a NetworkSpec) -> impl Iterator<Item = &'a Arc<Network>> {
+    store.cluster_networks().filter(move |network| network.spec.name != spec.name)
 }
 
-/// Describes a local network that overlaps `subnet` on a node that `spec` extends to, if any. Like
-/// host routes, these subnets are chosen by untrusted nodes.
-pub(super) fn overlapping_local(
-    store: &Store,
-    spec: &NetworkSpec,
-    subnet: IpNet,
-) -> Option<String> {
+/// Returns the local networks of the nodes that `spec` extends to. Like host routes, their subnets
+/// are chosen by untrusted nodes, so a search must index them instead of scanning them repeatedly.
+pub(super) fn local_networks<'a>(store: &'a Store, spec: &NetworkSpec) -> Vec<&'a Arc<Network>> {
     match spec.node_id.parse() {
-        Ok(node) => first_overlap(store.local_networks(node), subnet),
-        Err(_) => {
-            first_overlap(store.networks().filter(|one| !one.spec.node_id.is_empty()), subnet)
-        }
+        Ok(node) => store.local_networks(node).collect(),
+        Err(_) => store.networks().filter(|one| !one.spec.node_id.is_empty()).collect(),
     }
-    .map(|network| format!("the local {network}"))
 }
 
 fn first_overlap<'a>(

@@ -9,7 +9,7 @@ use shoal_proto::v1::NetworkSpec;
 
 use super::error::SubnetError;
 use super::host_routes::RouteSet;
-use super::subnet::{allocation_order, overlap, overlapping_local, overlapping_network};
+use super::subnet::{allocation_order, local_networks, other_cluster_networks, overlap};
 use crate::store::Store;
 
 /// Prefix length of allocated subnets (RFC 4291, section 2.5.4).
@@ -27,12 +27,12 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
         return Ok(None);
     }
     let pool = pool(store);
+    let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
+    let local_subnets = RouteSet::from_networks(local_networks(store, spec));
     let free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
         allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
-            !routed.overlaps(*one)
-                && overlapping_network(store, spec, (*one).into()).is_none()
-                && !(avoid_local && overlapping_local(store, spec, (*one).into()).is_some())
+            !(routed.overlaps(*one) || cluster_subnets.overlaps(*one) || (avoid_local && local_subnets.overlaps(*one)))
         })
     };
     // A worker whose routes or local networks cover the whole pool must not block allocation.
@@ -130,7 +130,9 @@ mod tests {
         assert_eq!(allocate(&mut cluster, 2, &requested.to_string()), Some(requested));
         assert_eq!(allocate(&mut cluster, 3, &second.to_string()), None);
         assert_eq!(allocate(&mut cluster, 4, &third.to_string()), None);
-        let free = allocate(&mut cluster, 5, "");
+        let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
+    let local_subnets = RouteSet::from_networks(local_networks(store, spec));
+    let free = allocate(&mut cluster, 5, "");
         assert_eq!(free, own.next());
         let ranges = cluster
             .store
