@@ -12,6 +12,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: serve SHOAL_SOCKET DOCKER_SOCKET".into());
     };
     let client = connect(&format!("unix://{agent}"), ReadConsistency { stale: false }).await?;
-    shoal_docker_api::serve(UnixListener::bind(socket)?, client.transport()).await;
+    shoal_docker_api::serve(
+        UnixListener::bind(socket)?,
+        client.transport(),
+        shoal_proto::v1::UserRole::Admin,
+    )
+    .await;
     Ok(())
 }

@@ -64,7 +64,7 @@ async fn list(State(api): State<Api>, query: Query) -> Result<Json<Vec<Value>>> 
         networks.retain(Network::is_local);
         networks.extend(of_cluster);
     }
-    networks.retain(|network| filter::matches(&filters, network));
+    networks.retain(filter::matcher(&filters)?);
     if let Some(is_dangling) = filter::dangling(&filters) {
         networks = api.client.networks_by_use(networks, !is_dangling).await?;
     }

@@ -2,17 +2,20 @@
 
 mod hijack;
 mod peer;
+mod viewer_limits;
 
 use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::response::IntoResponse as _;
 use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use shoal_proto::v1::UserRole;
 use shoal_rpc::client::Transport;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
@@ -20,31 +23,38 @@ use tokio::task::JoinSet;
 
 pub(crate) use self::hijack::{Hijack, RawConnection};
 use self::peer::Peer;
+use self::viewer_limits::ViewerLimits;
 use crate::DockerApi;
 
 /// Maximum number of connections per socket. `docker stats` opens one for each container.
 const MAX_CONNECTIONS: usize = 2048;
+const MAX_VIEWER_CONNECTIONS: usize = 512;
 /// Maximum size of a connection's buffers, and therefore of a request's headers.
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 /// Delay after `accept(2)` fails.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves the Docker Engine API with the permissions of `transport`. Never returns. Dropping the
-/// future closes all connections.
-pub async fn serve(listener: UnixListener, transport: Transport) {
+/// future closes all connections. `role` only selects the resource limits.
+pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole) {
+    let (max_connections, limits) = match role {
+        UserRole::Admin => (MAX_CONNECTIONS, None),
+        _ => (MAX_VIEWER_CONNECTIONS, Some(ViewerLimits::new())),
+    };
     // A socket that no client uses needs no routing table.
     let mut api = None;
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => accepted,
+            accepted = listener.accept(), if connections.len() < max_connections => accepted,
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
             Ok((stream, _)) => {
                 let api = api.get_or_insert_with(|| DockerApi::new(transport.clone())).clone();
+                let limits = limits.clone();
                 connections.spawn(async move {
-                    if let Err(error) = serve_connection(stream, api).await {
+                    if let Err(error) = serve_connection(stream, api, limits).await {
                         tracing::debug!(%error, "Docker API connection failed");
                     }
                 });
@@ -57,14 +67,22 @@ pub async fn serve(listener: UnixListener, transport: Transport) {
     }
 }
 
-async fn serve_connection(stream: UnixStream, api: DockerApi) -> io::Result<()> {
+async fn serve_connection(
+    stream: UnixStream,
+    api: DockerApi,
+    limits: Option<ViewerLimits>,
+) -> io::Result<()> {
     let peer = Peer::new(&stream)?;
     let (hijacker, mut hijacks) = mpsc::channel(1);
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (api, hijacker) = (api.clone(), hijacker.clone());
+        let (api, limits, hijacker) = (api.clone(), limits.clone(), hijacker.clone());
         let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
         async move {
-            let mut response = api.handle(request.map(Body::new)).await;
+            let request = request.map(Body::new);
+            let mut response = match limits {
+                Some(limits) => limits.handle(api, request).await.into_response(),
+                None => api.handle(request).await,
+            };
             if let Some(hijack) = Hijack::take(&mut response) {
                 let _ = hijacker.send((hijack, is_upgrade)).await;
                 // hyper must not write a response.

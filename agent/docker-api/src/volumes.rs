@@ -60,8 +60,8 @@ async fn list(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
     let filters = query.filters_with(filter::parse)?;
     let volumes =
         api.client.volumes.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
-    let shown: Vec<Value> =
-        volumes.iter().filter(|one| filter::matches(&filters, one)).map(view).collect();
+    let matches = filter::matcher(&filters)?;
+    let shown: Vec<Value> = volumes.iter().filter(|one| matches(one)).map(view).collect();
     Ok(Json(json!({ "Volumes": shown, "Warnings": [] })))
 }
 

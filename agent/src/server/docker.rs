@@ -73,7 +73,7 @@ impl DockerServer {
     pub(crate) async fn serve(mut self, node: Node, api: UserApi) {
         let mut servers = JoinSet::new();
         let host = transport(&node, &api, FILE_NAME.to_owned(), UserRole::Admin);
-        servers.spawn(shoal_docker_api::serve(self.listener, host));
+        servers.spawn(shoal_docker_api::serve(self.listener, host, UserRole::Admin));
         // The list includes the containers that were reported so far.
         while self.created.try_recv().is_ok() {}
         for id in node.runtime.list().unwrap_or_default() {
@@ -106,7 +106,7 @@ async fn serve_container(node: Node, api: UserApi, id: String) {
     let serve = async {
         loop {
             match held_listener(&node, &id).await {
-                Ok(listener) => break shoal_docker_api::serve(listener, transport).await,
+                Ok(listener) => break shoal_docker_api::serve(listener, transport, role).await,
                 Err(error) => {
                     // A container that has exited cancels this future during the pause.
                     tokio::time::sleep(SHIM_RETRY_INTERVAL).await;

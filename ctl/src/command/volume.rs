@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use shoal_docker::filter::volume::{dependents, matches, parse as filter};
+use shoal_docker::filter::volume::{dependents, matcher, parse as filter};
 use shoal_docker::filter::{Filter, FilterError, parse_bool};
 use shoal_docker::object;
 use shoal_proto::ByteSize;
@@ -180,7 +180,7 @@ async fn list(client: &mut Client) -> anyhow::Result<Vec<Volume>> {
 
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let mut volumes = list(client).await?;
-    volumes.retain(|volume| matches(&args.filter, volume));
+    volumes.retain(matcher(&args.filter)?);
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &volumes)?;
@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn filters_match_names_labels_and_usage() {
         let shown = volume("app_data", false, &["web"]);
-        let shows = |text: &str| matches(&[filter(text).unwrap()], &shown);
+        let shows = |text: &str| matcher(&[filter(text).unwrap()]).unwrap()(&shown);
         for text in [
             "name=data",
             "name=^app.data$",

@@ -8,10 +8,13 @@ pub mod network;
 pub mod task;
 pub mod volume;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::{RegexSet, RegexSetBuilder};
 
 pub use error::FilterError;
 pub use shoal_proto::spec::label::has_label;
+
+/// Maximum compiled size of a listing's name patterns, which bounds the time to match a name.
+const MAX_PATTERN_BYTES: usize = 128 << 10;
 
 /// A parsed `KEY=VALUE` filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,17 +41,17 @@ impl Filter {
         }
     }
 
-    /// Parses a filter and validates a `name` value as a [`pattern`].
+    /// Parses a filter and validates a `name` value as a regular expression.
     ///
     /// # Errors
     ///
     /// Returns an error if [`Self::parse`] fails or the pattern is invalid.
     pub fn with_pattern(text: &str, known: &[&'static str]) -> Result<Self, FilterError> {
         let filter = Self::parse(text, known)?;
-        match filter.key {
-            "name" => pattern(&filter.value).map(|_| filter),
-            _ => Ok(filter),
+        if filter.key == "name" {
+            name_patterns(std::slice::from_ref(&filter))?;
         }
+        Ok(filter)
     }
 
     /// Returns the filter if its value is in `values`.
@@ -86,24 +89,27 @@ impl Filter {
 /// Returns whether an object passes the filters. At least one filter per key must match, except
 /// that every `label` and `label!` filter must match, as in Docker.
 pub fn passes_filters(filters: &[Filter], matches: impl Fn(&Filter) -> bool) -> bool {
-    filters.iter().all(|filter| {
+    filters.iter().enumerate().all(|(index, filter)| {
         if filter.key.starts_with("label") {
             return matches(filter);
         }
-        let mut same = filters.iter().filter(|other| other.key == filter.key);
-        same.any(&matches)
+        // Evaluate each key once, at its first filter.
+        let has_key = |other: &Filter| other.key == filter.key;
+        filters[..index].iter().rev().any(has_key)
+            || filters[index..].iter().any(|other| has_key(other) && matches(other))
     })
 }
 
-/// Compiles a `name=` filter for node-local objects and networks. As in Docker, it is an unanchored
-/// regular expression.
-///
-/// # Errors
-///
-/// Returns an error if the expression is invalid.
-pub fn pattern(text: &str) -> Result<Regex, FilterError> {
+/// Compiles the `name=` filters for node-local objects and networks. As in Docker, they are
+/// unanchored regular expressions.
+fn name_patterns(filters: &[Filter]) -> Result<RegexSet, FilterError> {
+    let names = filters.iter().filter(|filter| filter.key == "name").map(|filter| &filter.value);
     // Names are ASCII, and so are Docker's `\w` and `\d`.
-    RegexBuilder::new(text).unicode(false).build().map_err(FilterError::Pattern)
+    RegexSetBuilder::new(names)
+        .unicode(false)
+        .size_limit(MAX_PATTERN_BYTES)
+        .build()
+        .map_err(FilterError::Pattern)
 }
 
 /// Parses a boolean filter value, such as that of `dangling=`, as Docker does.
@@ -142,6 +148,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn work_per_object_is_bounded() {
+        let mut filters = vec![Filter::with_pattern("name=a{200}", &["name"]).unwrap(); 99];
+        assert!(name_patterns(&filters).is_err());
+        filters.push(Filter { key: "name", value: "last".to_owned() });
+        let calls = std::cell::Cell::new(0);
+        assert!(passes_filters(&filters, |filter| {
+            calls.set(calls.get() + 1);
+            filter.value == "last"
+        }));
+        assert_eq!(calls.get(), 100);
+    }
 
     const KNOWN: [&str; 2] = ["name", "state"];
 

@@ -12,6 +12,9 @@ use shoal_proto::Timestamp;
 
 use crate::error::{ApiError, Result};
 
+/// Maximum number of filter values. Older CLIs send one for each service.
+const MAX_FILTERS: usize = 1000;
+
 /// The decoded parameters of a request. An empty value counts as absent.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
@@ -82,10 +85,14 @@ impl Query {
             })?;
         let mut filters = Vec::new();
         for (key, values) in keys.unwrap_or_default() {
-            let values = match values {
+            let values: Vec<String> = match values {
                 FilterValues::Set(values) => values.into_keys().collect(),
                 FilterValues::List(values) => values.unwrap_or_default(),
             };
+            if filters.len() + values.len() > MAX_FILTERS {
+                let message = format!("invalid filter: more than {MAX_FILTERS} values");
+                return Err(ApiError::bad_request(message));
+            }
             for value in values {
                 filters.push(parse(&format!("{key}={value}"))?);
             }

@@ -31,14 +31,15 @@ pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<R
     if !event::is_all_local(&filters) {
         // The cluster's stream opens after the response has started, and must not miss anything.
         let request = WatchHistoryRequest { since: since.or(Some(timestamp(now))), ..request };
-        entries = stream::select(entries, crate::swarm::events(&mut api, request)).boxed();
+        let cluster = crate::swarm::events(&api, request);
+        entries = match until.is_some_and(|until| system_time(&until) <= now) {
+            true => merge_by_time(entries, cluster),
+            false => stream::select(entries, cluster).boxed(),
+        };
     }
     entries = entries
         .filter(move |entry| std::future::ready(event::matches_filters(&filters, entry)))
         .boxed();
-    if until.is_some_and(|until| system_time(&until) <= now) {
-        entries = sorted(entries).await;
-    }
     Ok(json_lines(entries.map(|entry| Ok(event::document(&entry).to_json()))))
 }
 
@@ -57,12 +58,24 @@ fn with_docker_ids(mut entry: HistoryEntry) -> HistoryEntry {
     entry
 }
 
-/// Sorts past events by time. Both event logs are bounded.
-async fn sorted(mut entries: BoxStream<'static, HistoryEntry>) -> BoxStream<'static, HistoryEntry> {
-    let mut all = Vec::new();
-    while let Some(entry) = entries.next().await {
-        all.push(entry);
-    }
-    all.sort_by_key(|entry| entry.time.as_ref().map(system_time));
-    stream::iter(all).boxed()
+/// Merges two finite, sorted streams. Collecting them would cost a copy of both event logs for each
+/// client that stops reading.
+fn merge_by_time(
+    mut local: BoxStream<'static, HistoryEntry>,
+    mut cluster: BoxStream<'static, HistoryEntry>,
+) -> BoxStream<'static, HistoryEntry> {
+    let time = |entry: &HistoryEntry| entry.time.as_ref().map(system_time);
+    Box::pin(async_stream::stream! {
+        let mut pending = cluster.next().await;
+        loop {
+            let next = local.next().await;
+            let limit = next.as_ref().map(time);
+            while let Some(earlier) = pending.take_if(|one| limit.is_none_or(|at| time(one) < at)) {
+                yield earlier;
+                pending = cluster.next().await;
+            }
+            let Some(next) = next else { return };
+            yield next;
+        }
+    })
 }

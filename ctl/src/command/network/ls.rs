@@ -34,7 +34,8 @@ pub(super) async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<()> {
     }
     let mut networks = client.list(ListNetworksRequest::default()).await?;
     networks.extend(client.node_networks().await?.into_iter().filter(Network::is_local));
-    networks.retain(|network| !network.is_builtin() && filter::matches(&filters, network));
+    networks.retain(|network| !network.is_builtin());
+    networks.retain(filter::matcher(&filters)?);
     if let Some(is_dangling) = filter::dangling(&filters) {
         networks = client.networks_by_use(networks, !is_dangling).await?;
     }

@@ -11,7 +11,7 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::ALL_NODES;
 
-use super::{Ls, backup, matches, records};
+use super::{Ls, backup, matcher, records};
 use crate::client::Client;
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;
@@ -52,7 +52,8 @@ struct Entry<'a> {
 pub(super) async fn run(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let records = records::list(client).await?;
     let mut entries = join(&records, list_nodes(client).await?);
-    entries.retain(|entry| matches(&args.filter, &entry.volume));
+    let matches = matcher(&args.filter)?;
+    entries.retain(|entry| matches(&entry.volume));
     entries.sort_by_cached_key(|entry| (natural_key(&entry.volume.name), natural_key(&entry.node)));
     let rows: Vec<Row> = entries.iter().map(row).collect();
     let listed = || entries.iter().filter_map(|entry| entry.record);

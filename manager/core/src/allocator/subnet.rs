@@ -95,7 +95,13 @@ struct SubnetCandidates<'a> {
 
 impl<'a> SubnetCandidates<'a> {
     fn new(store: &'a Store, spec: &'a NetworkSpec) -> Self {
-        Self { store, spec, manager_routes: RouteSet::from_managers(store), cluster_subnets: RouteSet::from_networks(other_cluster_networks(store, spec)), local_subnets: RouteSet::from_networks(local_networks(store, spec)) }
+        Self {
+            store,
+            spec,
+            manager_routes: RouteSet::from_managers(store),
+            cluster_subnets: RouteSet::from_networks(other_cluster_networks(store, spec)),
+            local_subnets: RouteSet::from_networks(local_networks(store, spec)),
+        }
     }
 
     /// Returns the subnets of `pool` that overlap no other network.
@@ -119,10 +125,10 @@ impl<'a> SubnetCandidates<'a> {
         let pools = POOLS.into_iter().map(|pool| self.open(pool, length).peekable());
         let mut pools = pools.filter_map(|mut ranges| ranges.peek().is_some().then_some(ranges));
         let routed = RouteSet::from_nodes(self.store.nodes());
-        pools.next()?.chain(pools.flatten().take(1)).find(|range| {
-            !routed.overlaps(*range)
-                && !self.local_subnets.overlaps(*range)
-        })
+        pools
+            .next()?
+            .chain(pools.flatten().take(1))
+            .find(|range| !routed.overlaps(*range) && !self.local_subnets.overlaps(*range))
     }
 
     /// Finds a subnet for a local network, preferably outside the routes of all nodes. The search
@@ -135,7 +141,10 @@ impl<'a> SubnetCandidates<'a> {
         let own_routes = RouteSet::from_nodes(node);
         let first_outside = |routed: &RouteSet| {
             let taken = [routed, &own_routes, &self.cluster_subnets, &self.local_subnets];
-            POOLS.into_iter().flat_map(descending).find(|range| !taken.iter().any(|set| set.overlaps(*range)))
+            POOLS
+                .into_iter()
+                .flat_map(descending)
+                .find(|range| !taken.iter().any(|set| set.overlaps(*range)))
         };
         first_outside(&RouteSet::from_nodes(self.store.nodes()))
             .or_else(|| first_outside(&self.manager_routes))
@@ -192,7 +201,8 @@ pub(super) fn overlap(store: &Store, spec: &NetworkSpec, subnet: IpNet) -> Optio
         let (node, route) = routes(store, spec, subnet).next().filter(|_| spec.lan.is_none())?;
         Some(format!("the route {route} of node {}", node.spec.name))
     };
-    first_overlap(local_networks(store, spec).into_iter(), subnet).map(|network| format!("the local {network}"))
+    first_overlap(local_networks(store, spec).into_iter(), subnet)
+        .map(|network| format!("the local {network}"))
         .or_else(|| first_overlap(other_cluster_networks(store, spec), subnet))
         .or_else(route)
 }
@@ -202,7 +212,10 @@ fn overlaps(one: &IpNet, other: &IpNet) -> bool {
 }
 
 /// Returns the cluster networks except the one that `spec` describes.
-pub(super) fn other_cluster_networks<'a>(store: &'a Store, spec: &'a NetworkSpec) -> impl Iterator<Item = &'a Arc<Network>> {
+pub(super) fn other_cluster_networks<'a>(
+    store: &'a Store,
+    spec: &'a NetworkSpec,
+) -> impl Iterator<Item = &'a Arc<Network>> {
     store.cluster_networks().filter(move |network| network.spec.name != spec.name)
 }
 

@@ -32,7 +32,9 @@ pub(super) fn choose(store: &Store, spec: &NetworkSpec) -> Result<Option<Ipv6Net
     let free = |routed: RouteSet, avoid_local: bool| {
         let ranges = pool.subnets(PREFIX_LENGTH).into_iter().flatten();
         allocation_order(store, ranges, PREFIX_LENGTH - pool.prefix_len()).find(|one| {
-            !(routed.overlaps(*one) || cluster_subnets.overlaps(*one) || (avoid_local && local_subnets.overlaps(*one)))
+            !(routed.overlaps(*one)
+                || cluster_subnets.overlaps(*one)
+                || (avoid_local && local_subnets.overlaps(*one)))
         })
     };
     // A worker whose routes or local networks cover the whole pool must not block allocation.
@@ -131,8 +133,8 @@ mod tests {
         assert_eq!(allocate(&mut cluster, 3, &second.to_string()), None);
         assert_eq!(allocate(&mut cluster, 4, &third.to_string()), None);
         let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
-    let local_subnets = RouteSet::from_networks(local_networks(store, spec));
-    let free = allocate(&mut cluster, 5, "");
+        let local_subnets = RouteSet::from_networks(local_networks(store, spec));
+        let free = allocate(&mut cluster, 5, "");
         assert_eq!(free, own.next());
         let ranges = cluster
             .store

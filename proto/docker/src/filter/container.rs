@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regex::bytes::Regex;
 use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
 use shoal_proto::{Timestamp, native_id};
 
-use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+use super::{Filter, FilterError, has_label, name_patterns, parse_bool, passes_filters};
 use crate::status::{health_name, status_name};
 use crate::text::port_range;
 
@@ -27,9 +26,8 @@ const HEALTH: [&str; 4] = ["none", "starting", "healthy", "unhealthy"];
 /// # Errors
 /// Fails if the key is unknown or the value is invalid for the key.
 pub fn parse(text: &str) -> Result<Filter, FilterError> {
-    let filter = Filter::parse(text, &KEYS)?;
+    let filter = Filter::with_pattern(text, &KEYS)?;
     match filter.key {
-        "name" => pattern(&filter.value).map(|_| filter),
         "status" => filter.one_of(&STATUS),
         "health" => filter.one_of(&HEALTH),
         "exited" if filter.value.parse::<i32>().is_err() => Err(filter.invalid("an exit code")),
@@ -78,10 +76,12 @@ pub fn retain_matching(
         }
     }
     let time_of = |name: &str| times.iter().find(|(own, _)| own == name).map(|(_, at)| *at);
-    let names = filters.iter().filter(|filter| filter.key == "name");
-    let names: Vec<Regex> = names.map(|filter| pattern(&filter.value)).collect::<Result<_, _>>()?;
+    let names = name_patterns(filters)?;
     containers.retain(|one| {
-        passes_filters(filters, |filter| matches(one, filter, built, &names, &time_of))
+        // Docker's container names start with a slash, and patterns may rely on it.
+        let has_name = names.is_match(one.name.as_bytes())
+            || names.is_match(format!("/{}", one.name).as_bytes());
+        passes_filters(filters, |filter| matches(one, filter, built, has_name, &time_of))
     });
     Ok(())
 }
@@ -94,7 +94,7 @@ fn matches(
     one: &ContainerSummary,
     Filter { key, value }: &Filter,
     built: &Built,
-    names: &[Regex],
+    has_name: bool,
     time_of: &impl Fn(&str) -> Option<(i64, i32)>,
 ) -> bool {
     let state = one.state.clone().unwrap_or_default();
@@ -107,11 +107,7 @@ fn matches(
         })
     };
     match *key {
-        // Docker's container names start with a slash, and patterns may rely on it.
-        "name" => names.iter().any(|pattern| {
-            pattern.is_match(one.name.as_bytes())
-                || pattern.is_match(format!("/{}", one.name).as_bytes())
-        }),
+        "name" => has_name,
         "id" => one.id.starts_with(native_id(value)),
         "status" => status_name(state.status()) == value,
         "label" => has_label(&one.labels, value),

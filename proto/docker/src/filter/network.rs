@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::Network;
 
-use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+use super::{Filter, FilterError, has_label, name_patterns, parse_bool, passes_filters};
 
 const KEYS: [&str; 7] = ["name", "id", "label", "dangling", "driver", "scope", "type"];
 
@@ -25,17 +25,24 @@ pub fn dangling(filters: &[Filter]) -> Option<bool> {
     parse_bool(&filters.iter().find(|filter| filter.key == "dangling")?.value)
 }
 
-/// Returns whether the network passes the filters. A built-in network is never [`dangling`].
-pub fn matches(filters: &[Filter], network: &Network) -> bool {
-    let Some(spec) = &network.spec else { return false };
-    passes_filters(filters, |Filter { key, value }| match *key {
-        "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(spec.name.as_bytes())),
-        "id" => network.id.starts_with(value.as_str()),
-        "label" => has_label(&spec.labels, value),
-        "driver" => value == spec.driver(),
-        "scope" => value == spec.scope(),
-        "dangling" => !network.is_builtin() || parse_bool(value) == Some(false),
-        _ => (value == "builtin") == network.is_builtin(),
+/// Returns a predicate for the networks that pass. A built-in network is never [`dangling`].
+///
+/// # Errors
+/// Fails if the `name` patterns are too large.
+pub fn matcher(filters: &[Filter]) -> Result<impl Fn(&Network) -> bool, FilterError> {
+    let names = name_patterns(filters)?;
+    Ok(move |network: &Network| {
+        let Some(spec) = &network.spec else { return false };
+        let has_name = names.is_match(spec.name.as_bytes());
+        passes_filters(filters, |Filter { key, value }| match *key {
+            "name" => has_name,
+            "id" => network.id.starts_with(value.as_str()),
+            "label" => has_label(&spec.labels, value),
+            "driver" => value == spec.driver(),
+            "scope" => value == spec.scope(),
+            "dangling" => !network.is_builtin() || parse_bool(value) == Some(false),
+            _ => (value == "builtin") == network.is_builtin(),
+        })
     })
 }
 
@@ -53,7 +60,7 @@ mod tests {
             ..NetworkSpec::default()
         };
         let network = Network { id: "abc".to_owned(), spec: Some(spec), ..Network::default() };
-        let shows = |text: &str| matches(&[parse(text).unwrap()], &network);
+        let shows = |text: &str| matcher(&[parse(text).unwrap()]).unwrap()(&network);
         for text in
             ["name=back", "name=^shop_", "id=ab", "label=team=a", "driver=overlay", "type=custom"]
         {

@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::Volume;
 
-use super::{Filter, FilterError, has_label, parse_bool, passes_filters, pattern};
+use super::{Filter, FilterError, has_label, name_patterns, parse_bool, passes_filters};
 
 /// Parses a filter for volume listings.
 ///
@@ -13,13 +13,23 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
     if filter.key == "dangling" { filter.boolean() } else { Ok(filter) }
 }
 
-/// Returns whether the volume passes the filters.
-pub fn matches(filters: &[Filter], volume: &Volume) -> bool {
-    passes_filters(filters, |Filter { key, value }| match *key {
-        "name" => pattern(value).is_ok_and(|pattern| pattern.is_match(volume.name.as_bytes())),
-        "label" => has_label(&volume.labels, value),
-        "driver" => volume.driver == *value,
-        _ => parse_bool(value) == Some(volume.used_by.is_empty() && dependents(volume).is_empty()),
+/// Returns a predicate for the volumes that pass.
+///
+/// # Errors
+/// Fails if the `name` patterns are too large.
+pub fn matcher(filters: &[Filter]) -> Result<impl Fn(&Volume) -> bool, FilterError> {
+    let names = name_patterns(filters)?;
+    Ok(move |volume: &Volume| {
+        let has_name = names.is_match(volume.name.as_bytes());
+        passes_filters(filters, |Filter { key, value }| match *key {
+            "name" => has_name,
+            "label" => has_label(&volume.labels, value),
+            "driver" => volume.driver == *value,
+            _ => {
+                parse_bool(value)
+                    == Some(volume.used_by.is_empty() && dependents(volume).is_empty())
+            }
+        })
     })
 }
 
