@@ -40,6 +40,15 @@ pub enum NodeError {
         /// The node.
         name: String,
     },
+    /// Replacements would start while the node's fenced tasks may still be running.
+    #[error(
+        "node {name} may still run fenced tasks; try again when their lease has expired, or use \
+         --force if the host is off"
+    )]
+    Fenced {
+        /// The node.
+        name: String,
+    },
     /// A manager must be demoted before it is removed.
     #[error(
         "node {name} is a manager; demote it first with \"ctl node demote {name}\", or use \
@@ -169,7 +178,7 @@ pub fn update(
 /// # Errors
 ///
 /// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
-/// fails if it is a manager or its agent is running.
+/// fails if it is a manager, its agent is running or it may still run fenced tasks.
 pub fn remove(
     store: &Store,
     node: &Node,
@@ -203,6 +212,9 @@ pub(crate) fn remove_entry(
     }
     if !force && node.status.state() != NodeState::Down && !node.is_restarting() {
         return Err(NodeError::InUse { name });
+    }
+    if !force && status::may_run_fenced_tasks(store, node, context.now) {
+        return Err(NodeError::Fenced { name });
     }
     for task in store.node_tasks(node.id) {
         // Keep finished tasks, so that the restart policy decides whether they run again.

@@ -35,6 +35,7 @@ fn to_status(error: NodeError) -> Status {
     match error {
         NodeError::Label { .. } => Status::invalid_argument(message),
         NodeError::InUse { .. }
+        | NodeError::Fenced { .. }
         | NodeError::Manager { .. }
         | NodeError::LiveManager { .. }
         | NodeError::LastManager { .. }

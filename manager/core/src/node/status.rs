@@ -147,10 +147,20 @@ pub fn heartbeat_timeout(store: &Store, settings: &Settings, id: NodeId) -> Dura
         return settings.node_down_after;
     }
     // Fenced tasks stop when the lease expires, so waiting longer would only delay their failover.
-    let is_fenced =
-        store.node_tasks(id).any(|task| task.spec.fenced && !task.state().is_terminal());
-    let limit = if is_fenced { settings.fencing_lease } else { RESTART_TIMEOUT };
+    let limit = if has_fenced_tasks(store, id) { settings.fencing_lease } else { RESTART_TIMEOUT };
     limit.min(RESTART_TIMEOUT).max(settings.node_down_after)
+}
+
+/// Returns whether the node has fenced tasks and has not been down for a whole fencing lease.
+pub(super) fn may_run_fenced_tasks(store: &Store, node: &Node, now: SystemTime) -> bool {
+    let lease = Settings::from_store(store).fencing_lease;
+    let has_expired = node.status.state() == NodeState::Down
+        && node.status.changed_at.as_ref().is_none_or(|at| since(at, now) >= lease);
+    !has_expired && has_fenced_tasks(store, node.id)
+}
+
+fn has_fenced_tasks(store: &Store, id: NodeId) -> bool {
+    store.node_tasks(id).any(|task| task.spec.fenced && !task.state().is_terminal())
 }
 
 /// Returns the node marked as down after a heartbeat timeout.
@@ -238,6 +248,24 @@ mod tests {
         assert_eq!(seconds(&cluster.store), 10, "the fencing lease is the limit");
         cluster.put(back(&restarting, at(0)));
         assert_eq!(seconds(&cluster.store), 3);
+    }
+
+    #[test]
+    fn fenced_tasks_may_run_until_the_node_is_down_for_a_lease() {
+        use shoal_proto::v1::TaskState;
+
+        use crate::testing::{Cluster, placed, service, task, task_spec_of};
+
+        let (mut cluster, mut db) = (Cluster::default(), service(1, "db", 1));
+        task_spec_of(&mut db).fenced = true;
+        cluster.put(node(1));
+        cluster.put(db.clone());
+        assert!(!may_run_fenced_tasks(&cluster.store, &node(1), at(0)));
+        cluster.put(placed(task(1, &db, 1), 1, TaskState::Running));
+        assert!(may_run_fenced_tasks(&cluster.store, &node(1), at(100)));
+        let down = marked_down(&node(1), at(100));
+        assert!(may_run_fenced_tasks(&cluster.store, &down, at(109)));
+        assert!(!may_run_fenced_tasks(&cluster.store, &down, at(110)));
     }
 
     #[test]
