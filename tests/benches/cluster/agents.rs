@@ -1,6 +1,6 @@
 //! Convergence, failover and memory of 50 real agents with 1,000 containers on one machine.
 //!
-//! The workload has the shape of the simulation's: stacks of ten services with 20 replicas and a
+//! As in the simulation, the workload is stacks of ten services with 20 replicas and a
 //! published port each. `SHOAL_BENCH_AGENTS` changes the number of agents and of services.
 
 use std::fmt::Write;
