@@ -35,7 +35,7 @@ fn no_write_is_lost_and_nothing_leaks() {
     }
     let seed = env_number("SHOAL_SOAK_SEED", 1);
     let duration = Duration::from_secs(60 * env_number("SHOAL_SOAK_MINUTES", 30));
-    println!("seed {seed}, {duration:?}");
+    eprintln!("seed {seed}, {duration:?}");
     // The generator ignores the lowest bit of its seed.
     let mut steps = step::schedule(Random::new(seed << 1));
 
@@ -49,7 +49,7 @@ fn no_write_is_lost_and_nothing_leaks() {
     let mut run_until = |soak: &mut Soak, end: Duration| {
         while started.elapsed() < end {
             let step = steps.next().unwrap();
-            println!("{:>4} s: {step}", started.elapsed().as_secs());
+            eprintln!("{:>4} s: {step}", started.elapsed().as_secs());
             step.run(soak);
             for agent in soak.cluster.agents() {
                 // Moves would fill the disks. A node that has not reconnected yet may refuse.
@@ -67,7 +67,7 @@ fn no_write_is_lost_and_nothing_leaks() {
     for agent in soak.cluster.agents() {
         assert!(!agent.log().contains("panicked"), "an agent has panicked");
     }
-    println!("passed: {}", soak.application.summary());
+    eprintln!("passed: {}", soak.application.summary());
 }
 
 impl Soak {

@@ -39,7 +39,7 @@ impl Resources {
         for (name, node) in NODES.iter().zip(&nodes) {
             let objects = node.objects.iter().map(|(kind, all)| format!(", {} {kind}", all.len()));
             let (objects, descriptors) = (objects.collect::<String>(), node.descriptors.len());
-            println!("        {name}: {} KiB, {descriptors} descriptors{objects}", node.kilobytes);
+            eprintln!("        {name}: {} KiB, {descriptors} descriptors{objects}", node.kilobytes);
         }
         nodes
     }

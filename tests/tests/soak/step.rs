@@ -99,7 +99,7 @@ impl Step {
         let is_done = |output: &Output| output.code == 0 || output.stderr.contains("already on");
         if !is_done(&output) {
             assert!(self.fault.is_some(), "ctl {line} failed without a fault: {output:?}");
-            println!("        repeating after: {}", output.stderr.lines().last().unwrap_or(""));
+            eprintln!("        repeating after: {}", output.stderr.lines().last().unwrap_or(""));
             soak.cluster.wait_until_healthy();
             until(&format!("ctl {line} succeeds"), operate, is_done);
         }

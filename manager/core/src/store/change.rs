@@ -59,6 +59,7 @@ pub enum Change {
 
 /// A part of a node's observed state.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant)] // Most observations are statuses.
 pub enum Observation {
     /// The host description reported by the agent.
     Description(Box<NodeDescription>),
