@@ -132,8 +132,6 @@ mod tests {
         assert_eq!(allocate(&mut cluster, 2, &requested.to_string()), Some(requested));
         assert_eq!(allocate(&mut cluster, 3, &second.to_string()), None);
         assert_eq!(allocate(&mut cluster, 4, &third.to_string()), None);
-        let cluster_subnets = RouteSet::from_networks(other_cluster_networks(store, spec));
-        let local_subnets = RouteSet::from_networks(local_networks(store, spec));
         let free = allocate(&mut cluster, 5, "");
         assert_eq!(free, own.next());
         let ranges = cluster
