@@ -4,6 +4,8 @@
 //! After every step, the cluster must converge and the database must have every acknowledged write.
 //! The seed fixes the schedule, but not the timing inside the cluster.
 
+#![allow(clippy::print_stderr)] // The schedule is printed as it runs.
+
 mod application;
 mod resources;
 mod step;

@@ -195,7 +195,8 @@ mod tests {
         let records =
             |name| StateFiles::open(directory.join(name), directory.join("spare")).unwrap();
         let open = || StatusStore::open(records("own"), records("tasks")).unwrap();
-        let (store, status) = (open(), TaskStatus { lineage: 7, ..TaskStatus::default() });
+        let (store, mut status) = (open(), TaskStatus { lineage: 7, ..TaskStatus::default() });
+        status.set_state(TaskState::Ready);
         fs::rename(&directory, &away).unwrap();
         store.save_status("a", &status).unwrap_err();
         assert_eq!(store.status("a").as_ref(), Some(&status));
