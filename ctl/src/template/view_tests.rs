@@ -110,7 +110,10 @@ fn merges_container_config_with_image_defaults() {
         ("{{.Config.Env}}", "[LEVEL=debug PATH=/bin]"),
         ("{{.Config.User}} {{.Config.Hostname}}", "app 0123456789ab"),
         ("{{.Config.Entrypoint}} {{.Config.Cmd}}", "[/web] [serve]"),
-        ("{{json .Config.Volumes}} {{json .Config.ExposedPorts}}", r#"{"/data":{}} {"80/tcp":{}}"#),
+        (
+            "{{json .Config.Volumes}} {{json .Config.ExposedPorts}}",
+            r#"{"/data":{}} {"80/tcp":{},"90/tcp":{}}"#,
+        ),
         ("{{.Config.Labels.a}} {{index .Config.Labels \"a\"}}", "b b"),
         ("{{.Path}} {{.Args}}", "/web [serve]"),
         ("{{.NetworkSettings.IPAddress}}/{{.NetworkSettings.IPPrefixLen}}", "10.0.0.5/24"),
