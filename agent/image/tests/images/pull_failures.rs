@@ -99,8 +99,8 @@ async fn large_layer_referenced_as_config_is_not_read() {
     let manifest = text.replace(Digest::of(b"{}").as_str(), digest.as_str());
     server.manifest("app", "1", MANIFEST, manifest.as_bytes());
     let error = store.pull(&server.name("app:1")).await.unwrap_err();
-    let ImageError::Io { source, .. } = &error else { panic!("{error}") };
-    assert_eq!(source.kind(), std::io::ErrorKind::FileTooLarge);
+    // The stored blob is too large to be read as a configuration, so the registry is asked.
+    assert!(error.to_string().contains("is missing blob"), "{error}");
 }
 
 #[tokio::test]
