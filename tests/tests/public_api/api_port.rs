@@ -62,11 +62,13 @@ fn serves_tokens_across_ca_rotation_and_limits_bad_clients() {
 
     let foreign = token.replace(token.parse::<BearerToken>().unwrap().ca_digest(), &"0".repeat(64));
     assert!(agent.ctl_with_token(&foreign, &["node", "ls"]).stderr.contains("token was not sent"));
-    let many_fields = [&[0][..], &500_000_u32.to_be_bytes(), &[0x7a, 0].repeat(250_000)].concat();
+    // Each empty constraint takes 24 bytes when it is decoded.
+    let many_fields =
+        [&[0][..], &3_000_000_u32.to_be_bytes(), &[0x0a, 0].repeat(1_500_000)].concat();
     for (token, body, expected) in [
         ("", &[0; 5][..], "grpc-status: 16"),
         (&token, &[0, 0x7f, 0, 0, 0], "exceeds"),
-        (&token, &many_fields, "exceeds"),
+        (&token, &many_fields, "grpc-status: 11"),
     ] {
         let response = list_nodes(&agent, &ca, token, "--http1.1", body);
         assert!(response.contains(expected), "{response}");
