@@ -7,6 +7,7 @@ mod commit;
 mod devices;
 pub(crate) mod dns_clients;
 mod docker_socket;
+mod duplicate_service;
 pub(crate) mod etc_files;
 pub(crate) mod health;
 pub(crate) mod hook;

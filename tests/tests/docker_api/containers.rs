@@ -17,6 +17,7 @@ fn cli_manages_containers_and_volumes() {
     recreates_a_container_of_ctl(&agent, &docker);
     invalid_requests_create_nothing(&docker);
     services_keep_their_names_and_volumes(&agent, &docker);
+    stack_and_compose_project_never_share_a_running_service(&agent, &docker);
 }
 
 /// Splits a command line that has no quoted arguments.
@@ -139,4 +140,24 @@ fn services_keep_their_names_and_volumes(agent: &Agent, docker: &DockerCli) {
     docker.must(&["volume", "prune", "-f"]);
     docker.must_fail(&["volume", "rm", "-f", "rows"], "volume is in use");
     assert_eq!(docker.must(&["volume", "ls", "-q"]), "rows\n");
+}
+
+fn stack_and_compose_project_never_share_a_running_service(agent: &Agent, docker: &DockerCli) {
+    let yaml = "volumes: {data: {}}\nservices:\n  db: {image: busybox, command: sleep 600, \
+                stop_grace_period: 0s, volumes: ['data:/data']}";
+    let file = agent.file("compose.yml", yaml);
+    let deploy = ["stack", "deploy", "-f", &file, "shop"];
+    let options = "-v shop_data:/data -l com.docker.compose.project=shop \
+                   -l com.docker.compose.service=db -l com.docker.compose.oneoff";
+    agent.must(&deploy);
+    docker.must(&words(&format!("run --rm {options}=True busybox true")));
+    docker.must(&words(&format!("create --name shop-db-1 {options}=False busybox sleep 600")));
+    docker.must_fail(&["start", "shop-db-1"], "ctl stack rm shop");
+
+    agent.must(&["stack", "rm", "shop"]);
+    docker.must(&["start", "shop-db-1"]);
+    let refused = agent.expect_exit(1, &deploy).stderr;
+    assert!(refused.contains("docker compose -p shop down"), "{refused}");
+    docker.must(&["rm", "-f", "shop-db-1"]);
+    agent.must(&deploy);
 }

@@ -11,7 +11,7 @@ use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
-use super::{dns_clients, image_mounts};
+use super::{dns_clients, duplicate_service, image_mounts};
 use crate::engine::node::{Node, disk};
 
 /// An error from starting a container. The caller must clean up.
@@ -61,6 +61,7 @@ pub(crate) async fn start<T>(
     // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
     let request = request.map_err(StartError::Setup)?;
+    duplicate_service::refuse(node, params).await.map_err(StartError::Setup)?;
     let has_socket = request.held_socket.is_some();
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
