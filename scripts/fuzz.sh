@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Fuzzes the parsers of untrusted input and every API call. SECONDS_EACH: duration per target. SEED:
 # random seed. INPUT and TARGET: replay one file against one target, as printed on failure.
+# PROFILE=release tries more inputs per second, but has no overflow checks and needs a long build.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -12,6 +13,6 @@ if [ -n "${INPUT:-}" ]; then
     [ -n "${TARGET:-}" ] || fail "INPUT requires a TARGET, such as fuzz_layers"
 fi
 say "$SHOAL_FUZZ_SECONDS s for each target, with the seed $SHOAL_FUZZ_SEED"
-cargo test --release -q -p shoal-image -p shoal-compose -p shoal-dockerfile -p shoal-manager -p shoal-runtime -p shoal-ctl \
-    -p shoal-docker-api --lib --tests -- --test-threads=1 --nocapture "${TARGET:-fuzz_}"
+cargo test --profile "${PROFILE:-dev}" -q --no-fail-fast --workspace --lib --bins --tests -- \
+    --test-threads=1 --nocapture --skip fuzz_agent_api "${TARGET:-fuzz_}"
 [ -n "${TARGET:-}" ] || scripts/test.sh fuzz_agent_api
