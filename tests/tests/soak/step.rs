@@ -104,8 +104,10 @@ impl Step {
             until(&format!("ctl {line} succeeds"), operate, is_done);
         }
         if matches!(operation, Operation::Drain) {
+            // A task stops only when its replacement is ready.
+            let tasks = || soak.cluster.tasks_per_node(soak.manager());
+            until("the drained node is empty", tasks, |tasks| !tasks.contains_key(node));
             soak.converge();
-            assert!(!soak.cluster.tasks_per_node(soak.manager()).contains_key(node));
             ctl(soak.manager(), 0, &format!("node update --availability active {node}"));
         }
     }
