@@ -33,6 +33,8 @@ const MAX_VIEWER_CONNECTIONS: usize = 512;
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 /// Delay after `accept(2)` fails.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a client may keep sending after the last response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the Docker Engine API with the permissions of `transport`. Never returns. Dropping the
 /// future closes all connections. `role` only selects the resource limits.
@@ -99,11 +101,21 @@ async fn serve_connection(
         .serve_connection(TokioIo::new(stream), service);
     let (hijack, is_upgrade) = tokio::select! {
         biased;
-        served = &mut connection => return served.map_err(io::Error::other),
+        served = &mut connection => {
+            linger(connection.into_parts().io.into_inner()).await;
+            return served.map_err(io::Error::other);
+        }
         Some(hijack) = hijacks.recv() => hijack,
         () = peer.closed() => return Ok(()),
     };
     drop(peer);
     let parts = connection.into_parts();
     hijack.run(parts.io.into_inner(), parts.read_buf, is_upgrade).await
+}
+
+/// Discards the rest of a refused upload (RFC 9112, section 9.6). If the socket were closed at once,
+/// the client would report a broken pipe instead of the response.
+async fn linger(mut stream: UnixStream) {
+    let mut sink = tokio::io::sink();
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut sink)).await;
 }

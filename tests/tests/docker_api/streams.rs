@@ -148,7 +148,9 @@ fn rejects_bad_requests(agent: &Agent, docker: &DockerCli) {
     }
     let head = "POST /containers/create HTTP/1.1\r\nContent-Length: 99999999999\r\n\r\n";
     let mut endless = send(agent, head);
-    assert!(endless.write_all(&vec![b' '; 16 << 20]).is_err());
+    // The server discards the body for a while, and then closes the connection.
+    let chunk = vec![b' '; 16 << 20];
+    until("the upload fails", || (&endless).write_all(&chunk), Result::is_err);
     read_until(&mut endless, "HTTP/1.1 413");
 }
 
