@@ -150,7 +150,7 @@ fn rejects_bad_requests(agent: &Agent, docker: &DockerCli) {
     let mut endless = send(agent, head);
     // The server discards the body for a while, and then closes the connection.
     let chunk = vec![b' '; 16 << 20];
-    until("the upload fails", || (&endless).write_all(&chunk), Result::is_err);
+    until("the upload fails", || (&endless).write_all(&chunk).err(), Option::is_some);
     read_until(&mut endless, "HTTP/1.1 413");
 }
 
