@@ -190,9 +190,10 @@ impl FeedSubscription<'_> {
 
 async fn follow(raft: PublishedState, feed: Arc<Feed>) {
     let all_nodes = AffectedNodes { all: true, nodes: BTreeSet::new() };
+    let mut catalog = Catalog::default();
     loop {
         let (store, mut commits) = raft.subscribe();
-        let mut catalog = Catalog::from_store(&store);
+        catalog.resync(&store);
         feed.publish(store, &catalog, &all_nodes, &all_nodes);
         loop {
             match commits.recv().await {

@@ -103,6 +103,8 @@ impl RunningManager {
                     }
                 }
                 Err(broadcast::error::TryRecvError::Lagged(_)) => {
+                    // The remaining commits are older than the published store.
+                    self.commits = self.commits.resubscribe();
                     if let Some(lead) = &mut self.lead {
                         lead.is_dirty = true;
                         lead.feed.resync(self.published.store());

@@ -88,7 +88,7 @@ impl Feed {
 
     /// Rebuilds the catalog after missed commits.
     pub(super) fn resync(&mut self, store: Store) {
-        self.catalog = Catalog::from_store(&store);
+        self.catalog.resync(&store);
         self.store = store;
         self.mark_affected(AffectedNodes { all: true, nodes: BTreeSet::new() });
     }

@@ -128,6 +128,17 @@ impl Catalog {
         catalog
     }
 
+    /// Catches up with `store` after missed commits. Unlike a new catalog, the result shares its
+    /// unchanged entries with earlier snapshots, so sessions need not compare all of them.
+    pub fn resync(&mut self, store: &Store) {
+        let old = std::mem::replace(self, Self::from_store(store));
+        for (topic, before) in &old.topics {
+            if let Some(entries) = self.topics.get_mut(topic) {
+                entries.rebase(before, store.version());
+            }
+        }
+    }
+
     /// Applies the events of a commit and returns the affected nodes. `store` must be the state
     /// after that commit.
     pub fn observe(&mut self, store: &Store, events: &[Event]) -> AffectedNodes {

@@ -98,6 +98,14 @@ impl Entries {
         }
     }
 
+    /// Keeps the contents, but records them as changes that commit `version` made to `before`.
+    pub(super) fn rebase(&mut self, before: &Self, version: u64) {
+        if version > before.version {
+            let target = std::mem::replace(self, before.clone());
+            before.compare(&target).for_each(|(key, entry)| self.set(version, key, entry.cloned()));
+        }
+    }
+
     /// Returns the entries changed since `before`, with `None` for removals. Uses the change log if
     /// possible, which is cheaper than diffing the maps.
     pub(crate) fn since<'a>(&'a self, before: &'a Self) -> Differences<'a> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_proto::v1::{self, NodeState, PayloadKind, PayloadSpec, TaskState};
 use shoal_proto::{ContainerId, NodeId, PayloadId, ServiceId, TaskId};
 
-use super::Catalog;
+use super::{AffectedNodes, Catalog, Topic};
 use crate::dispatch::session::Session;
 use crate::store::{Change, Key, Meta, Object, Observation, Payload, Service, Store, Task};
 use crate::testing::{
@@ -129,12 +129,22 @@ fn deltas_keep_agents_in_sync() {
                 (id, session, agent, false)
             })
             .collect();
-        for step in 0..150 {
+        let mut has_missed_commits = false;
+        for step in 0..180 {
             let count = random.below(3) + 1;
             let changes = (0..count).flat_map(|_| any_change(&cluster, &mut random)).collect();
             let index = cluster.store.version() + 1;
             let Ok(events) = cluster.store.apply(index, changes) else { continue };
-            let audience = catalog.observe(&cluster.store, &events);
+            if random.below(12) == 0 {
+                has_missed_commits = true;
+                continue;
+            }
+            let audience = if std::mem::take(&mut has_missed_commits) {
+                catalog.resync(&cluster.store);
+                AffectedNodes { all: true, ..AffectedNodes::default() }
+            } else {
+                catalog.observe(&cluster.store, &events)
+            };
             let case = format!("seed {seed}, step {step}: {events:#?}");
             assert_eq!(catalog, Catalog::from_store(&cluster.store), "{case}");
             for (id, session, agent, is_behind) in &mut nodes {
@@ -157,4 +167,15 @@ fn deltas_keep_agents_in_sync() {
         }
     }
     assert!(sent > 3000 && unaffected > 1000, "{sent} messages sent, {unaffected} skipped");
+}
+
+#[test]
+fn resync_shares_unchanged_entries() {
+    let mut cluster = Cluster::default();
+    cluster.put(with_address(node(1)));
+    let mut catalog = Catalog::from_store(&cluster.store);
+    let peers = catalog.entries(Topic::Peers);
+    cluster.put(network(1, "net", ""));
+    catalog.resync(&cluster.store);
+    assert!(catalog.entries(Topic::Peers).ptr_eq(&peers));
 }
