@@ -39,7 +39,8 @@ PEERS = {
     "Docker Engine": "dockerd --version",
     "containerd": "containerd --version",
     "runc": "runc --version",
-    "Docker Compose": "docker-compose version --short",
+    # conda-forge's build reports the version "dev".
+    "Docker Compose": "docker-compose version --short && echo target/test-images/*/conda-meta/docker-compose-*",
     "Podman": "podman --version",
     "skopeo": "skopeo --version",
     "umoci": "umoci --version",

@@ -19,7 +19,8 @@ use shoal_network::{
 
 use crate::bench_results::Figure;
 
-const SIZES: [u32; 4] = [10, 100, 1_000, 10_000];
+/// With 10,000 services, `nft` exceeds its timeout (docs/internals/scalability.md).
+const SIZES: [u32; 4] = [10, 100, 1_000, 3_000];
 const ENDPOINTS: u32 = 5;
 const RUNS: usize = 9;
 
