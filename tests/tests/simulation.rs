@@ -35,6 +35,12 @@ fn tasks_start_only_on_their_own_current_data() {
     run_seeds(shoal_tests::sim::volumes::run, VOLUME_SEEDS);
 }
 
+/// With these seeds, the first task that mounts the path after a restore ends before it starts.
+#[test]
+fn host_path_stays_on_its_node_after_a_restore() {
+    [731, 972].into_iter().for_each(shoal_tests::sim::volumes::run);
+}
+
 fn run_seeds(simulate: fn(u64), seeds: u64) {
     let first = env_number("SHOAL_FIRST_SEED", 1);
     let last = first + env_number("SHOAL_SEEDS", seeds);

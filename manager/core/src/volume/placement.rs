@@ -137,7 +137,12 @@ impl Request<'_> {
 fn is_bound(store: &Store, volume: &Volume) -> bool {
     let is_creating =
         |task: &Arc<Task>| task.is_live() && !store.is_lost(task) && task.node == volume.node;
-    !volume.is_unwritten() || store.volume_tasks(volume.id).any(is_creating)
+    // After a restore, a new record can describe a host directory that tasks have already used.
+    let copy = volume.node.and_then(|node| store.node(node)?.copy(&volume.name));
+    let is_used_path = volume.is_path()
+        && volume.state == VolumeState::New
+        && copy.is_some_and(|copy| !copy.stale);
+    !volume.is_unwritten() || is_used_path || store.volume_tasks(volume.id).any(is_creating)
 }
 
 /// Returns whether no record other than `volume` accounts for the data of its name on `node`.

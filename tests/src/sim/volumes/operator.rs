@@ -242,8 +242,10 @@ impl Simulation {
     }
 
     fn lose_volume(&mut self, host: usize, name: &str) {
-        // Nothing can remember a volume that is lost before a restored cluster has recorded it.
-        let is_recorded = self.store.volume_by_name(name).is_some_and(|one| !one.is_unwritten());
+        // Nothing can remember a volume that is lost before a restored cluster has recorded it
+        // and sent the record to the node.
+        let is_recorded = self.store.volume_by_name(name).is_some_and(|one| !one.is_unwritten())
+            && !self.hosts[host].has_outdated_record(name);
         if is_recorded && self.hosts[host].disk.remove(name).is_some() {
             self.ledger.log(format!("{host} loses {name}"));
             (self.backup, self.needs_repair) = (None, true);
