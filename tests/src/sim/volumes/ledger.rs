@@ -68,7 +68,10 @@ impl Ledger {
 
     /// Checks the directory on which a task starts, and writes to it.
     pub(super) fn start(&mut self, task: &Task, host: &str, directory: &mut Directory) {
-        let (data_set, decision) = (data_set(task), self.decisions[&task.id]);
+        let data_set = data_set(task);
+        // A host may still have a task that is unassigned in a restored store.
+        let latest = self.entries(&data_set).len() - 1;
+        let decision = self.decisions.get(&task.id).copied().unwrap_or(latest);
         let expected = self.entries(&data_set)[decision].replace(directory.inode);
         if expected != Some(directory.inode) {
             self.log(format!("{data_set} is {directory:?} on {host}"));
