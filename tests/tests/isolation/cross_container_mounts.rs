@@ -232,7 +232,7 @@ fn symlink_cannot_disguise_source_as_system_directory() {
     let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
-    symlink("/tmp", share.join("in/more")).unwrap();
+    symlink("../tmp", share.join("in/more")).unwrap();
     symlink("/etc", share.join("link")).unwrap();
     let swap = "while :; do attacker swap /share/in /share/link 1; done";
     lab.start("other", &[&format!("-v{text}:/share")], &["sh", "-c", swap]);
@@ -248,7 +248,9 @@ fn container_symlink_in_host_root_mount_is_not_trusted() {
     let Some(lab) = Lab::strict() else { return };
     let (share, text) = lab.share(&["in", "more"]);
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
-    lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", "/tmp", "/share/in/more"]);
+    // The fully weakened build would resolve an absolute target outside the container.
+    let target = "../".repeat(share.join("in").components().count()) + "tmp";
+    lab.run(&[&format!("-v{text}:/share")], &["ln", "-s", &target, "/share/in/more"]);
     let inner = format!("-v{text}/more:/host{text}/in/more:ro");
     let read = lab.run(&["-v/:/host:ro", &inner], &["cat", "/tmp/flag"]);
     lab.record("planted symlink in a mount of the host root", lab.flag_in(&read.stdout));
