@@ -4,7 +4,7 @@
 use siphasher::sip::SipHasher13;
 
 /// Protocol version of this build. A release that changes any format increments it by one.
-pub const PROTOCOL_VERSION: u32 = 9;
+pub const PROTOCOL_VERSION: u32 = 10;
 /// Oldest protocol version whose data directories and backups this build reads. Lower numbers
 /// belong to development builds before the first release.
 pub const OLDEST_DATA_VERSION: u32 = 9;

@@ -18,7 +18,10 @@ const IGNORED_ENTRIES: [&str; 2] = ["agent.lock", "lost+found"];
 type Migration = fn(&Path) -> anyhow::Result<()>;
 
 /// One migration for each version after [`OLDEST_DATA_VERSION`], in order.
-const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize] = [];
+const MIGRATIONS: [Migration; (PROTOCOL_VERSION - OLDEST_DATA_VERSION) as usize] = [
+    // Version 10 only adds fields that have defaults.
+    |_| Ok(()),
+];
 
 /// Returns the version of the data directory, or `None` if it is unused. Writes nothing.
 ///
