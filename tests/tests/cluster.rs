@@ -144,8 +144,11 @@ fn deploy_does_not_wait_for_lost_node() {
     );
     manager.must(&["stack", "deploy", "-f", &file, "app", "--timeout", "60s"]);
     println!("three deploys took {:.1} s", begun.elapsed().as_secs_f64());
-    let down = manager.must(&["events", "--since", "5m", "--until", "0s", "-f", "node=w1"]);
-    assert!(down.contains("state.old=ready, state.new=down"), "{down}");
+    until(
+        "the loss of the worker is an event",
+        || manager.must(&["events", "--since", "5m", "--until", "0s", "-f", "node=w1"]),
+        |events| events.contains("state.old=ready, state.new=down"),
+    );
     cluster.switch.plug(2, true);
     until_state(&cluster, "the worker is ready again", "w1", "READY");
     manager.must(&["stack", "rm", "app"]);

@@ -136,8 +136,12 @@ fn check_other_modes(docker: &DockerCli) {
     assert!(
         run(docker, &format!("service create {flags} busybox sleep 600")).contains("converged")
     );
-    let events = run(docker, "events --since 1h --until 0s -f type=service");
-    assert!(events.contains("service create") && events.contains("name=each"), "{events}");
+    // Docker's CLI rounds a relative time down to a whole second, which excludes the latest events.
+    until(
+        "the service's creation is an event",
+        || run(docker, "events --since 1h --until 0s -f type=service"),
+        |events| events.contains("service create") && events.contains("name=each"),
+    );
     let plugin = ["service", "create", "--mount", "src=data,dst=/a,volume-driver=ebs", "busybox"];
     docker.must_fail(&plugin, "does not support");
 }
