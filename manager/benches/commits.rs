@@ -100,7 +100,15 @@ async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
                 while !stop.load(Ordering::Relaxed) {
                     let (meta, spec) = (Meta::default(), Arc::clone(&spec));
                     let revision = count + 1;
-                    let object = Stack { id, meta, spec, revision, removing: false }.into();
+                    let object = Stack {
+                        id,
+                        meta,
+                        spec,
+                        revision,
+                        removing: false,
+                        reserved: Default::default(),
+                    }
+                    .into();
                     let commit = raft.propose(vec![Change::Put { expected, object }]).await;
                     expected = commit.unwrap().index;
                     count += 1;

@@ -35,6 +35,7 @@ use shoal_core::store::{Changes, Store};
 use shoal_proto::NodeId;
 use shoal_proto::v1::Author;
 use shoal_rpc::auth::User;
+use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 use tonic::{Request, Status};
 
@@ -55,6 +56,8 @@ const STALE: &str = "stale";
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the removal of a network, secret or config waits for the tasks of removed services.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of queues over which the writes of deployers are spread.
+const DEPLOYER_QUEUES: usize = 16;
 
 /// The control API service. Clones share their state.
 #[derive(Clone)]
@@ -74,6 +77,8 @@ struct Shared {
     address: Receiver<String>,
     join: NodeCa,
     credentials: Credentials,
+    /// Serializes a deployer's writes, so that concurrent writes cannot each use the same quota.
+    deployer_queues: [Semaphore; DEPLOYER_QUEUES],
 }
 
 impl Api {
@@ -96,6 +101,7 @@ impl Api {
                 address,
                 join,
                 credentials,
+                deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
             }),
             user: None,
         }
@@ -115,7 +121,7 @@ impl Api {
         match self.user.as_ref().filter(|user| !user.is_admin()) {
             Some(user) => Policy::new(store, &user.access)
                 .authorize_changes(changes)
-                .map_err(error::denied_status),
+                .map_err(|denied| error::denied_status(denied, user)),
             None => Ok(()),
         }
     }
@@ -171,6 +177,13 @@ impl Api {
         &self,
         decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
     ) -> Result<(T, Store), Status> {
+        let _permit = match self.user.as_ref().filter(|user| !user.is_admin()) {
+            Some(user) => {
+                let hash = shoal_proto::stable_hash(user.access.stacks.join(","));
+                Some(self.shared.deployer_queues[hash as usize % DEPLOYER_QUEUES].acquire().await)
+            }
+            None => None,
+        };
         let (author, raft) = (self.author(), &self.shared.raft);
         transaction::commit_for(author, raft, self.store().await?, |store, context, changes| {
             let decided = decide(store, context, changes)?;

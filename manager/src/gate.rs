@@ -96,7 +96,7 @@ impl Gate {
                 let store = self.raft.store();
                 let policy = Policy::new(&store, &user.access);
                 let checked = policy.authorize_request(method.name, is_read, &mut message);
-                visibility = checked.map_err(request_status)?;
+                visibility = checked.map_err(|error| request_status(error, user))?;
             }
             head.headers.remove(CONTENT_LENGTH);
             body = framing::prepend_message(&message, rest);
@@ -159,9 +159,9 @@ fn redacted(policy: &Policy<'_>, rules: &Redaction, message: &[u8]) -> Result<Ve
         .map_err(|error| Status::internal(format!("invalid response: {error}")))
 }
 
-fn request_status(error: RequestError) -> Status {
+fn request_status(error: RequestError, user: &User) -> Status {
     match error {
-        RequestError::Denied(denied) => denied_status(denied),
+        RequestError::Denied(denied) => denied_status(denied, user),
         RequestError::Lookup(error) => not_found(error),
         RequestError::Decode(_) => Status::invalid_argument(error.to_string()),
     }

@@ -5,9 +5,11 @@
 mod alert;
 pub(crate) mod assignments;
 pub mod error_info;
+pub mod grant;
 pub mod id;
 pub mod json;
 pub(crate) mod redacted_debug;
+mod reservations;
 pub(crate) mod task_state;
 pub mod time;
 pub mod unknown_fields;

@@ -14,6 +14,9 @@ pub const OLDEST_DATA_VERSION: u32 = 9;
 pub enum Feature {
     /// A stopping agent reports [`crate::v1::NodeCondition::Restarting`].
     RestartAnnouncements,
+    /// Stacks reserve their former ports and host names, and tokens have port, domain and quota
+    /// grants.
+    Ownership,
 }
 
 impl Feature {
@@ -22,6 +25,7 @@ impl Feature {
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
             Self::RestartAnnouncements => 9,
+            Self::Ownership => 10,
         };
         protocol >= since
     }

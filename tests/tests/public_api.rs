@@ -2,6 +2,7 @@
 
 mod api_port;
 mod deployer;
+mod grants;
 pub(crate) mod guide;
 mod port_forward;
 mod remote_ctl;

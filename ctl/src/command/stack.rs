@@ -19,8 +19,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest, RemoveStackRequest,
-    StackSummary, WatchRequest,
+    ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
+    ReleaseReservationsRequest, RemoveStackRequest, StackSummary, WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -49,6 +49,14 @@ pub(crate) enum Command {
     History(history::History),
     /// Restore a stack's services, images, configs and secrets from an earlier revision
     Rollback(history::Rollback),
+    /// Let other stacks take host names and ports that a stack no longer uses
+    Release {
+        /// Stack name
+        stack: String,
+        /// Host names or ports, as "ctl stack ls" shows them under RESERVED
+        #[arg(required = true, value_name = "HOST|PORT")]
+        names: Vec<String>,
+    },
     /// Build service images without deploying
     Build(Box<build::Build>),
     /// Push built service images to their registries
@@ -128,6 +136,12 @@ pub(super) async fn run(
         Command::Plan(args) => args.run(client, read(loaded)?).await,
         Command::History(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
+        Command::Release { stack, names } => {
+            let request = ReleaseReservationsRequest { stack, names: names.clone() };
+            client.stacks.release_reservations(request).await?;
+            names.into_iter().try_for_each(output::line)?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Build(args) => args.run(client, &read(loaded)?).await,
         Command::Push(args) => args.run(client, &read(loaded)?.stack).await,
         // Already handled before connecting to the agent.
@@ -167,7 +181,11 @@ async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut stacks = client.list(ListStacksRequest::default()).await?;
     stacks.sort_by_cached_key(|summary| natural_key(&row(summary).cell("Name")));
     let rows: Vec<Row> = stacks.iter().map(row).collect();
-    ids.print(TABLE, &rows, &stacks)?;
+    let mut shown = TABLE.shown.to_vec();
+    if rows.iter().any(|row| !row.cell("Reserved").is_empty()) {
+        shown.push("Reserved");
+    }
+    ids.print(Table { shown: &shown, ..TABLE }, &rows, &stacks)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -178,6 +196,7 @@ const TABLE: Table<'_> = Table {
         ("Tasks", "TASKS"),
         ("Revision", "REVISION"),
         ("State", "STATE"),
+        ("Reserved", "RESERVED"),
     ],
     shown: &["Name", "Services", "Tasks", "Revision", "State"],
 };
@@ -192,6 +211,7 @@ fn row(summary: &StackSummary) -> Row {
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
         "State": if stack.removing { "removing" } else { "" },
+        "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
     };
     Row::new(name, fields)
 }

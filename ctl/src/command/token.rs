@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use shoal_docker::object;
 use shoal_proto::Timestamp;
+use shoal_proto::api::grant::LEGACY_GRANTS;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
 use shoal_proto::v1::tokens_client::TokensClient;
@@ -19,7 +20,9 @@ use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
 const GRANTS_HELP: &str = "\
-Grants (\"*\" matches any text, except in bind=):
+Grants (\"*\" matches any text in names and addresses, but not in bind=):
+  port=RANGE       Publish free ports such as 8080 or 8000-8099, besides automatic ones
+  domain=PATTERN   Route free host names such as shop.example.com or *.example.com
   network=NAME     Attach to a network outside the token's stacks
   volume=NAME      Use a volume outside the token's stacks
   secret=NAME      Mount a secret outside the token's stacks
@@ -30,7 +33,12 @@ Grants (\"*\" matches any text, except in bind=):
   subnet=CIDR      Create a network with this subnet
   bind=PATH        Mount exactly this host path
   capability=NAME  Add this Linux capability
-  host             Use privileged, host namespaces, devices and any host path; equivalent to root";
+  host             Use privileged, host namespaces, devices and any host path; equivalent to root
+
+Quotas, which are set like grants and apply to all of the token's stacks together:
+  quota-size=SIZE  Data in the cluster state (default: 50MiB)
+  quota-objects=N  Stacks, services, networks, volumes, secrets and so on (default: 10000)
+  quota-tasks=N    Replicas (default: 5000)";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -115,6 +123,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Ls(args) => {
             let listed = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner().tokens;
             args.print(TABLE, &listed.iter().map(row).collect::<Vec<_>>(), &listed)?;
+            listed.iter().filter_map(narrowing_advice).flatten().for_each(output::note);
         }
         Command::Update { name, grant_add: add_grants, grant_rm: remove_grants } => {
             let request = v1::UpdateTokenRequest { token: name.clone(), add_grants, remove_grants };
@@ -156,6 +165,26 @@ async fn create(mut tokens: TokensClient<Transport>, args: Create) -> anyhow::Re
         output::note(format!("Created the {role} token {name}. It is shown only once:"));
     }
     output::line(created.secret)
+}
+
+/// Returns two lines of advice for a token that has the broad grants of tokens from release 0.1.
+fn narrowing_advice(token: &v1::ApiToken) -> Option<[String; 2]> {
+    let (name, grants) = (&token.name, &token.access.as_ref()?.grants);
+    let (mut claims, mut flags) = (Vec::new(), Vec::new());
+    let narrower = [("host name", "domain=HOST"), ("port from 1024", "port=PORT")];
+    for (broad, (claim, narrow)) in LEGACY_GRANTS.into_iter().zip(narrower) {
+        if grants.iter().any(|grant| grant == broad) {
+            claims.push(claim);
+            flags.push(format!("--grant-rm '{broad}' --grant-add {narrow}"));
+        }
+    }
+    let claims = claims.join(" and ");
+    (!flags.is_empty()).then(|| {
+        [
+            format!("Token {name} can claim any free {claims}. Narrow it; its stacks keep theirs:"),
+            format!("  ctl token update {name} {}", flags.join(" ")),
+        ]
+    })
 }
 
 fn whoami(user: v1::WhoAmIResponse) -> anyhow::Result<()> {

@@ -12,25 +12,29 @@
 
 mod allowlist;
 mod changes;
+mod claims;
 mod grant;
 mod image;
+mod quota;
 mod redact;
 mod request;
 mod spec;
 pub mod target;
 pub mod token;
+mod ulimit;
 mod volume;
 
 use std::collections::BTreeMap;
 
 use shoal_proto::StackId;
+use shoal_proto::api::grant::{LEGACY_GRANTS, missing_grant_message};
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
 
-use crate::store::{Key, Object, Payload, Store};
+use crate::store::{Conflict, Key, Object, Payload, Store};
 
 /// The label that assigns a secret or config to a stack that does not declare it.
 const OWNER_LABEL: &str = "shoal.owner";
@@ -45,22 +49,39 @@ pub enum Denied {
         "permission denied: this needs the deployer role for stack {stack}; your stacks: {own}"
     )]
     Stack { stack: String, own: String },
-    #[error(
-        "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
-         token update TOKEN --grant-add {grant}\""
-    )]
+    #[error("{}", missing_grant_message(.subject, &.grant.to_string(), ""))]
     Grant { subject: String, grant: Grant },
     #[error(
         "permission denied: {kind} {name} needs the admin role, or a name that starts with the \
          name of your stack and \"_\""
     )]
     Name { kind: String, name: String },
+    #[error(
+        "permission denied: {subject} belongs to {owner}, and no grant overrides that; {remedy}"
+    )]
+    Owned { subject: String, owner: String, remedy: String },
+    /// The change set cannot be applied, so its result cannot be checked.
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
 }
 
 impl Denied {
+    /// Returns the message for the caller named `user`, whose token a suggested command refers to.
+    #[must_use]
+    pub fn message_for(&self, user: &str) -> String {
+        match self {
+            Self::Grant { subject, grant } => {
+                missing_grant_message(subject, &grant.to_string(), user)
+            }
+            _ => self.to_string(),
+        }
+    }
+
     /// Names the object whose spec was denied.
     fn within(mut self, kind: &str, name: &str) -> Self {
-        if let Self::Admin { subject } | Self::Grant { subject, .. } = &mut self {
+        if let Self::Admin { subject } | Self::Grant { subject, .. } | Self::Owned { subject, .. } =
+            &mut self
+        {
             *subject = format!("{kind} {name}: {subject}");
         }
         self
@@ -139,10 +160,16 @@ impl<'a> Policy<'a> {
         found
     }
 
+    /// Returns the user's grants. An older manager forwards a call without the implicit grants.
+    fn grants(&self) -> impl Iterator<Item = Grant> {
+        let implicit = token::is_legacy_cluster(self.store).then_some(LEGACY_GRANTS);
+        let own = self.access.grants.iter().map(|text| text.parse());
+        own.chain(implicit.into_iter().flatten().map(str::parse)).flatten()
+    }
+
     /// Checks that the user has a grant for `value`, which `subject` needs.
     fn require_grant(&self, kind: GrantKind, value: &str, subject: &str) -> Result<(), Denied> {
-        let mut grants = self.access.grants.iter().filter_map(|text| text.parse::<Grant>().ok());
-        if grants.any(|grant| grant.covers(kind, value)) {
+        if self.grants().any(|grant| grant.covers(kind, value)) {
             return Ok(());
         }
         let grant = Grant { kind, pattern: value.to_owned() };

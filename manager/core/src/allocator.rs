@@ -30,6 +30,8 @@ use crate::store::{
 
 pub(crate) use address::requested_address;
 use error::AllocationError;
+#[cfg(test)]
+pub(crate) use port::publish;
 pub use port::{PortInUse, find_port_conflict};
 pub(crate) use subnet::SubnetAllocation;
 
@@ -197,6 +199,7 @@ impl Allocator {
         task.ports = view.service(task.service).map(|s| port::publish(view, s)).unwrap_or_default();
         task.status.set_state(TaskState::Pending);
         task.status.since = Some(context.stamp());
+        view.avoid_owned_ports(task.service, &mut task.ports);
         set_message(&mut task, "waiting for a node", context);
         task.status.error.clear();
         changes.update(context, task);

@@ -8,6 +8,7 @@ mod label;
 mod network_attachments;
 mod network_mode;
 mod rename;
+mod reservations;
 mod restart_dependents;
 mod routes;
 mod semantics;
@@ -24,6 +25,7 @@ pub use implicit_stack::join_labeled_stack;
 pub use label::STACK_LABEL;
 pub(crate) use label::STACK_LABELS;
 pub use network_attachments::lan_port_warning;
+pub use reservations::release_reservations;
 pub use routes::RouteProblem;
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,

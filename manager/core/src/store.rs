@@ -17,6 +17,7 @@ mod invariants;
 mod kind;
 mod object;
 mod reference;
+mod reservations;
 mod routes;
 mod stack_revision;
 mod token;
@@ -43,6 +44,7 @@ pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
     Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
+pub use reservations::Reserved;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;
 pub use unique_keys::Claim;
@@ -50,6 +52,8 @@ pub use volume::Volume;
 
 pub(crate) use object::container_name;
 pub(crate) use reference::for_object as references;
+pub(crate) use reservations::subtract_ranges;
+pub(crate) use routes::hosts_overlap;
 
 use events::History;
 use index::Indexes;
@@ -360,6 +364,7 @@ impl Store {
             next.apply_one(index, change, &mut events)?;
         }
         next.check_invariants(self, &events)?;
+        next.update_reservations(self, &mut events)?;
         *self = next;
         Ok(events)
     }

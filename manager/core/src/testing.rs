@@ -279,6 +279,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
         spec: Arc::new(StackSpec { name: name.to_owned(), ..StackSpec::default() }),
         revision: 1,
         removing: false,
+        reserved: Default::default(),
     }
 }
 

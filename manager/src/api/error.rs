@@ -5,9 +5,11 @@ use shoal_core::deploy::DeployError;
 use shoal_core::lookup::LookupError;
 use shoal_proto::StatusExt;
 use shoal_proto::v1::ErrorReason;
+use shoal_rpc::auth::User;
 use tonic::Status;
 
 use super::{networks, secrets_configs};
+use crate::raft::ProposeError;
 
 pub(super) fn missing_field(field: &str) -> Status {
     Status::invalid_argument(format!("the request has no {field}")).with_field(field)
@@ -18,10 +20,13 @@ pub(super) fn shutting_down() -> Status {
 }
 
 /// Converts a denial to a status whose details name the missing permission.
-pub(crate) fn denied_status(denied: Denied) -> Status {
-    let status = Status::permission_denied(denied.to_string());
+pub(crate) fn denied_status(denied: Denied, user: &User) -> Status {
+    let status = Status::permission_denied(denied.message_for(&user.author.user));
     let (kind, name) = match denied {
-        Denied::Admin { .. } | Denied::Name { .. } => ("role", "admin".to_owned()),
+        Denied::Admin { .. } | Denied::Name { .. } | Denied::Owned { .. } => {
+            ("role", "admin".to_owned())
+        }
+        Denied::Conflict(conflict) => return ProposeError::Conflict(conflict).into(),
         Denied::Stack { stack, .. } => ("stack", stack),
         Denied::Grant { grant, .. } => ("grant", grant.to_string()),
     };
@@ -62,12 +67,14 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "service", &name)
         }
         DeployError::Port { .. }
+        | DeployError::Reserved { .. }
         | DeployError::ContainerName { .. }
         | DeployError::NotInStack { .. }
         | DeployError::NamePendingRemoval { .. } => Status::already_exists(message),
         DeployError::ExternalNetwork { .. }
         | DeployError::ExternalVolume { .. }
         | DeployError::ExternalPayload { .. }
+        | DeployError::NotReserved { .. }
         | DeployError::Revision { .. } => Status::not_found(message),
         DeployError::Removing { .. }
         | DeployError::ServiceRemoving { .. }

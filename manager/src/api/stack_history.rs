@@ -5,19 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_core::store::{Stack, StackRevision, Store};
-use shoal_core::{lookup, stack_history};
+use shoal_core::{deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
     ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
     GetStackResponse, GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
     ListStackRevisionsResponse, NodeState, PlanStackRequest, PlanStackResponse,
-    RollbackStackRequest, RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+    ReleaseReservationsRequest, ReleaseReservationsResponse, RollbackStackRequest,
+    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
 use tonic::{Request, Response, Status};
 
 use super::Api;
-use super::error::not_found;
+use super::error::{deploy_status, not_found};
 use super::stacks::StackChange;
 
 /// Number of revisions that are listed if the request sets no limit.
@@ -94,6 +95,19 @@ impl Stacks for Api {
     ) -> Reply<GetDeployStateResponse> {
         let store = self.store().await?;
         Ok(Response::new(deploy_state(&store, &request.get_ref().stack, self.shared.node)))
+    }
+
+    async fn release_reservations(
+        &self,
+        request: Request<ReleaseReservationsRequest>,
+    ) -> Reply<ReleaseReservationsResponse> {
+        let ReleaseReservationsRequest { stack, names } = request.get_ref();
+        self.change(|store, context, changes| {
+            let stack = lookup::stack(store, stack).map_err(not_found)?;
+            deploy::release_reservations(stack, names, context, changes).map_err(deploy_status)
+        })
+        .await?;
+        Ok(Response::new(ReleaseReservationsResponse {}))
     }
 }
 

@@ -16,7 +16,10 @@ use super::error::not_found;
 use crate::ca::{ClusterCa, ca_digests};
 
 fn invalid(error: TokenError) -> Status {
-    Status::invalid_argument(error.to_string())
+    match error {
+        TokenError::Inactive(_) => Status::failed_precondition(error.to_string()),
+        _ => Status::invalid_argument(error.to_string()),
+    }
 }
 
 #[tonic::async_trait]
@@ -32,6 +35,7 @@ impl Tokens for Api {
             return Err(Status::invalid_argument("a token's lifetime must be longer than 0s"));
         }
         let created = self.change(|store, context, changes| {
+            token::check_active(store, &access.grants).map_err(invalid)?;
             if store.token_by_name(&name).is_some() {
                 let message =
                     format!("token {name} already exists; revoke it or choose another name");
@@ -54,8 +58,9 @@ impl Tokens for Api {
                 expires_at: lifetime.map(|lifetime| timestamp(context.now + lifetime)),
                 created_by: self.author().map(|author| author.user.clone()).unwrap_or_default(),
                 hash: secret.hash(),
+                is_legacy: token::is_legacy_cluster(store),
             };
-            changes.create(context, token);
+            changes.create(context, token.with_legacy_grants());
             Ok(secret)
         });
         let (secret, store) = created.await?;
@@ -80,7 +85,7 @@ impl Tokens for Api {
         let request = request.into_inner();
         let updated = self.change(|store, context, changes| {
             let old = token::find(store, &request.token).map_err(not_found)?;
-            let new = token::with_grants(old, &request.add_grants, &request.remove_grants);
+            let new = token::with_grants(store, old, &request.add_grants, &request.remove_grants);
             changes.update(context, new.map_err(invalid)?);
             Ok(old.id)
         });

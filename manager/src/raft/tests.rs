@@ -68,6 +68,7 @@ fn stack(number: u64) -> Stack {
         spec: Arc::new(StackSpec { name: format!("stack-{number}"), ..StackSpec::default() }),
         revision: 1,
         removing: false,
+        reserved: Default::default(),
     }
 }
 

@@ -3586,6 +3586,9 @@ pub struct Stack {
     pub revision: u64,
     #[prost(bool, tag = "5")]
     pub removing: bool,
+    /// What the stack's services no longer use, but no other stack may take.
+    #[prost(message, optional, tag = "6")]
+    pub reserved: ::core::option::Option<StackReservations>,
 }
 impl ::prost::Name for Stack {
     const NAME: &'static str = "Stack";
@@ -3595,6 +3598,26 @@ impl ::prost::Name for Stack {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Stack".into()
+    }
+}
+/// Host names and ports that belong to a stack until it is removed or an admin releases them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackReservations {
+    /// Host names and wildcards of former routes.
+    #[prost(string, repeated, tag = "1")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Formerly published ports, without their targets. Automatically assigned ports are not included.
+    #[prost(message, repeated, tag = "2")]
+    pub ports: ::prost::alloc::vec::Vec<PortSpec>,
+}
+impl ::prost::Name for StackReservations {
+    const NAME: &'static str = "StackReservations";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackReservations".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackReservations".into()
     }
 }
 /// The user who requested a change.
@@ -26369,6 +26392,39 @@ impl ::prost::Name for ProxyUpdate {
         "/shoal.v1.ProxyUpdate".into()
     }
 }
+/// Selects entries of `Stack.reserved`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseReservationsRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Host names, or ports such as "8080/tcp" and "8000-8010/udp". The protocol is optional.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ReleaseReservationsRequest {
+    const NAME: &'static str = "ReleaseReservationsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReleaseReservationsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReleaseReservationsRequest".into()
+    }
+}
+/// Response of Stacks.ReleaseReservations.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseReservationsResponse {}
+impl ::prost::Name for ReleaseReservationsResponse {
+    const NAME: &'static str = "ReleaseReservationsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReleaseReservationsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReleaseReservationsResponse".into()
+    }
+}
 /// Selects a stack.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetStackRequest {
@@ -27079,6 +27135,31 @@ pub mod stacks_client {
                 .insert(GrpcMethod::new("shoal.v1.Stacks", "GetDeployState"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets other stacks take host names and ports that a stack has reserved.
+        pub async fn release_reservations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseReservationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseReservationsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Stacks/ReleaseReservations",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Stacks", "ReleaseReservations"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -27141,6 +27222,14 @@ pub mod stacks_server {
             request: tonic::Request<super::GetDeployStateRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetDeployStateResponse>,
+            tonic::Status,
+        >;
+        /// Lets other stacks take host names and ports that a stack has reserved.
+        async fn release_reservations(
+            &self,
+            request: tonic::Request<super::ReleaseReservationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseReservationsResponse>,
             tonic::Status,
         >;
     }
@@ -27472,6 +27561,51 @@ pub mod stacks_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetDeployStateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Stacks/ReleaseReservations" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseReservationsSvc<T: Stacks>(pub Arc<T>);
+                    impl<
+                        T: Stacks,
+                    > tonic::server::UnaryService<super::ReleaseReservationsRequest>
+                    for ReleaseReservationsSvc<T> {
+                        type Response = super::ReleaseReservationsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseReservationsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Stacks>::release_reservations(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseReservationsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -32590,6 +32724,10 @@ pub struct StoredToken {
     pub token: ::core::option::Option<ApiToken>,
     #[prost(bytes = "vec", tag = "2")]
     pub hash: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the grants list all ports and host names that a deployer may claim. Unset in tokens
+    /// from protocol version 9, which implicitly have "domain=*" and "port=1024-65535".
+    #[prost(bool, tag = "9")]
+    pub explicit_grants: bool,
 }
 impl ::prost::Name for StoredToken {
     const NAME: &'static str = "StoredToken";

@@ -74,6 +74,7 @@ impl Sim {
             spec: Arc::new(StackSpec { name: format!("s{number}"), ..StackSpec::default() }),
             revision: 1,
             removing: false,
+            reserved: Default::default(),
         };
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };

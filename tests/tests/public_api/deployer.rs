@@ -44,23 +44,23 @@ const DOCKERFILE: &str =
     "FROM busybox\nRUN --mount=type=cache,target=/cache mkdir /cache/used && echo own > /own\n";
 
 /// Runs `ctl` with a token. Command lines are split at spaces.
-struct TokenUser<'a> {
-    agent: &'a Agent,
-    token: String,
+pub(super) struct TokenUser<'a> {
+    pub(super) agent: &'a Agent,
+    pub(super) token: String,
 }
 
 impl TokenUser<'_> {
-    fn run(&self, line: &str) -> shoal_tests::Output {
+    pub(super) fn run(&self, line: &str) -> shoal_tests::Output {
         self.agent.ctl_with_token(&self.token, &Vec::from_iter(line.split(' ')))
     }
 
-    fn must(&self, line: &str) -> String {
+    pub(super) fn must(&self, line: &str) -> String {
         let output = self.run(line);
         assert_eq!(output.code, 0, "{line}: {}", output.stderr);
         output.stdout
     }
 
-    fn is_denied(&self, line: &str, needed: &str) {
+    pub(super) fn is_denied(&self, line: &str, needed: &str) {
         let output = self.run(line);
         let names_it =
             output.stderr.contains("permission denied") && output.stderr.contains(needed);
@@ -78,7 +78,8 @@ fn deployer_runs_its_own_stack_and_reaches_nothing_else() {
     let agent = &cluster.managers[1];
     let user =
         |name, options: &[&str]| TokenUser { agent, token: agent.create_token(name, options) };
-    let ci = user("ci", &["--role", "deployer", "--stack", "shop"]);
+    let grants = ["--grant", "port=8080", "--grant", "domain=shop.test"];
+    let ci = user("ci", &[&["--role", "deployer", "--stack", "shop"][..], &grants].concat());
     let viewer = user("screen", &["--role", "viewer"]);
     agent.import_busybox();
     agent.must(&["stack", "deploy", "-c", &agent.file("bank.yaml", FOREIGN), "shop_bank"]);

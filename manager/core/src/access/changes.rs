@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{PayloadKind, ServiceSpec, StackSpec, UpdateFailureAction, UpdateState};
+use shoal_proto::v1::{
+    PayloadKind, ServiceSpec, StackSpec, StackVolume, UpdateFailureAction, UpdateState,
+};
 
 use super::{Denied, GrantKind, OWNER_LABEL, Policy};
 use crate::store::{Change, Changes, Key, Network, Object, Payload, Service, Stack};
@@ -34,7 +36,8 @@ impl Policy<'_> {
                 _ => {}
             }
         }
-        self.check_automatic_rollbacks(changes)
+        self.check_automatic_rollbacks(changes)?;
+        self.check_quota(changes)
     }
 
     /// Checks the revisions that the updates in `changes` restore if they fail. The orchestrator
@@ -131,7 +134,14 @@ impl Policy<'_> {
         // These parts become objects, which are checked individually.
         let (services, networks, payloads) = (Vec::new(), Vec::new(), Vec::new());
         self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
-        stack.spec.volumes.iter().try_for_each(|volume| self.check_declared_volume(volume))
+        let old = self.store.stack(stack.id).map_or(&[][..], |old| &old.spec.volumes);
+        stack.spec.volumes.iter().try_for_each(|volume| {
+            // Keeping a backup policy needs no grant, but changing it does.
+            let is_kept =
+                old.iter().any(|old| old.name == volume.name && old.backup == volume.backup);
+            let backup = volume.backup.clone().filter(|_| !is_kept);
+            self.check_declared_volume(&StackVolume { backup, ..volume.clone() })
+        })
     }
 
     fn check_service_write(&self, service: &Service) -> Result<(), Denied> {
@@ -141,6 +151,11 @@ impl Policy<'_> {
         {
             let subject = format!("changing service {name}, which mounts the Docker socket,");
             return Err(Denied::Admin { subject });
+        }
+        // Deploying a service that is being removed claims its ports and host names again.
+        if old.is_some_and(|old| old.removing) && !service.removing {
+            let checked = self.check_ports(service).and_then(|()| self.check_routes(service));
+            checked.map_err(|denied| denied.within("service", name))?;
         }
         // A deployer may scale, restart and remove a service to which an admin gave more access.
         if old.is_some_and(|old| without_counts(&old.spec) == without_counts(&service.spec)) {

@@ -1,7 +1,10 @@
 //! Grants: the exceptions that an admin makes to a deployer's limits.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
+
+use shoal_proto::ByteSize;
 
 /// The type of resource that a grant opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,9 +31,27 @@ pub enum GrantKind {
     Backup,
     /// The address of a log collector.
     Log,
+    /// A range of published ports, for every protocol, mode and address.
+    Port,
+    /// Host names of the HTTP ingress.
+    Domain,
+    /// The quota for the size of a deployer's data in the cluster state.
+    QuotaSize,
+    /// The quota for the number of a deployer's objects.
+    QuotaObjects,
+    /// The quota for the number of a deployer's tasks.
+    QuotaTasks,
 }
 
-const KINDS: [(GrantKind, &str); 11] = [
+impl GrantKind {
+    /// Returns whether the kind is part of [`shoal_proto::Feature::Ownership`].
+    pub(super) fn needs_ownership(self) -> bool {
+        use GrantKind::{Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
+        matches!(self, Port | Domain | QuotaSize | QuotaObjects | QuotaTasks)
+    }
+}
+
+const KINDS: [(GrantKind, &str); 16] = [
     (GrantKind::Host, "host"),
     (GrantKind::Bind, "bind"),
     (GrantKind::Capability, "capability"),
@@ -42,6 +63,11 @@ const KINDS: [(GrantKind, &str); 11] = [
     (GrantKind::Image, "image"),
     (GrantKind::Backup, "backup"),
     (GrantKind::Log, "log"),
+    (GrantKind::Port, "port"),
+    (GrantKind::Domain, "domain"),
+    (GrantKind::QuotaSize, "quota-size"),
+    (GrantKind::QuotaObjects, "quota-objects"),
+    (GrantKind::QuotaTasks, "quota-tasks"),
 ];
 
 /// A grant, written as `host` or `KIND=PATTERN`.
@@ -65,15 +91,58 @@ pub enum GrantError {
          mounted directory can point anywhere"
     )]
     Path(String),
+    #[error("invalid grant {text:?}: expected {expected}")]
+    Value { text: String, expected: &'static str },
 }
 
 impl Grant {
+    /// Returns the ports that the grant allows. With `host`, a container can bind any port anyway.
+    pub(super) fn ports(&self) -> Option<RangeInclusive<u32>> {
+        let range = match self.kind {
+            GrantKind::Host => "1-65535",
+            GrantKind::Port => &self.pattern,
+            _ => return None,
+        };
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (first, last) = (first.parse::<u16>().ok()?, last.parse::<u16>().ok()?);
+        (1..=last).contains(&first).then(|| first.into()..=last.into())
+    }
+
+    /// Returns the limit that a quota grant sets.
+    pub(super) fn quota(&self) -> Option<u64> {
+        match self.kind {
+            GrantKind::QuotaSize => self.pattern.parse::<ByteSize>().ok().map(|size| size.0),
+            _ => self.pattern.parse().ok(),
+        }
+    }
+
+    /// Describes the valid values if the grant has another value.
+    fn expected_value(&self) -> Option<&'static str> {
+        use GrantKind::{Domain, Port, QuotaObjects, QuotaSize, QuotaTasks};
+        let is_label = |label: &str| {
+            !label.is_empty()
+                && label.chars().all(|c| c.is_ascii_alphanumeric() || "-*".contains(c))
+        };
+        let (is_valid, expected) = match self.kind {
+            Port => (self.ports().is_some(), "a port or a range, such as port=8000-8099"),
+            Domain => (
+                self.pattern.split('.').all(is_label),
+                "a host name in which \"*\" matches any text, such as domain=*.example.com",
+            ),
+            QuotaSize => (self.quota().is_some(), "a size, such as quota-size=200MiB"),
+            QuotaObjects | QuotaTasks => (self.quota().is_some(), "a number"),
+            _ => return None,
+        };
+        (!is_valid).then_some(expected)
+    }
+
     pub(super) fn covers(&self, kind: GrantKind, value: &str) -> bool {
-        use GrantKind::{Backup, Bind, Capability, Host, Log, Subnet};
+        use GrantKind::{Backup, Bind, Capability, Domain, Host, Log, Subnet};
         match self.kind {
             Host => matches!(kind, Host | Bind | Capability | Subnet),
             own if own != kind => false,
             Capability => matches(&capability_name(&self.pattern), value),
+            Domain => matches(&self.pattern.to_ascii_lowercase(), value),
             // A wildcard must not match a path that leaves its directory.
             Backup | Log if value.contains("..") || value.contains('%') => self.pattern == value,
             _ => matches(&self.pattern, value),
@@ -109,7 +178,13 @@ impl FromStr for Grant {
             Some(GrantKind::Bind) if !pattern.starts_with('/') || pattern.contains('*') => {
                 Err(GrantError::Path(text.to_owned()))
             }
-            Some(kind) => Ok(Self { kind, pattern: pattern.to_owned() }),
+            Some(kind) => {
+                let grant = Self { kind, pattern: pattern.to_owned() };
+                match grant.expected_value() {
+                    Some(expected) => Err(GrantError::Value { text: text.to_owned(), expected }),
+                    None => Ok(grant),
+                }
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{Denied, GrantKind, Policy};
 use crate::store::Service;
 use crate::volume::mounts;
 
-const SEPARATORS: [char; 3] = ['-', '_', '/'];
+pub(super) const SEPARATORS: [char; 3] = ['-', '_', '/'];
 
 impl Policy<'_> {
     /// Checks that the user may create, move, remove or push the tag `name`.
@@ -77,6 +77,7 @@ impl Policy<'_> {
             self.require_host(&format!("the entitlement {entitlement}"))?;
         }
         self.check_fields(spec)?;
+        self.check_ulimits(&spec.ulimits)?;
         if !matches!(spec.network.as_str(), "" | "default" | "none") {
             self.require_host(&format!("the build network {}", spec.network))?;
         }

@@ -47,6 +47,7 @@ impl Policy<'_> {
         is_open_to_viewers: bool,
         message: &mut Vec<u8>,
     ) -> Result<Visibility, RequestError> {
+        self.check_registry_quota(method, message)?;
         if self.authorize_stack_call(method, message)?
             || self.authorize_container_call(method, message)?
         {

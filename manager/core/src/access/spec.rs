@@ -21,11 +21,8 @@ impl Policy<'_> {
     /// Checks that the user may deploy the spec of `service`.
     pub(super) fn check_service(&self, service: &Service) -> Result<(), Denied> {
         self.check_fields(&*service.spec)?;
-        for route in &service.spec.routes {
-            let mut secrets =
-                [&route.certificate, &route.key, &route.basic_auth].into_iter().flatten();
-            secrets.try_for_each(|secret| self.check_reference(secret))?;
-        }
+        self.check_ports(service)?;
+        self.check_routes(service)?;
         let Some(task) = &service.spec.task else { return Ok(()) };
         if task.priority > 0 {
             self.require_host("a priority above 0, which preempts other stacks' tasks,")?;
@@ -125,11 +122,11 @@ impl Policy<'_> {
         if container.oom_score_adj.is_some_and(|score| score < 0) {
             self.require_host("a negative oom_score_adj")?;
         }
-        Ok(())
+        self.check_ulimits(&container.ulimits)
     }
 
     /// Checks a reference by both ID and name, because new versions of a secret are matched by name.
-    fn check_reference(&self, used: &PayloadReference) -> Result<(), Denied> {
+    pub(super) fn check_reference(&self, used: &PayloadReference) -> Result<(), Denied> {
         match used.payload_id.parse().ok().and_then(|id| self.object(Key::Payload(id))) {
             Some(Object::Payload(payload))
                 if payload.kind() == used.kind() && payload.spec.name == used.name =>

@@ -1,5 +1,8 @@
 //! Tests of the limits of deployers and viewers.
 
+mod ownership;
+mod quota;
+
 use prost::Message as _;
 use shoal_proto::api::json::DESCRIPTORS;
 use shoal_proto::v1::{self, ContainerSpec, MountType, PayloadKind, StackSpec};

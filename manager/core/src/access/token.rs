@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use prost::Message as _;
+use shoal_proto::Feature;
 use shoal_proto::v1::{Access, UserRole};
 
 use super::{Grant, GrantError};
 use crate::lookup::LookupError;
 use crate::name::{NAME_RULE, is_name};
 use crate::store::{Store, Token};
+use crate::upgrade::cluster_protocol;
 
 /// Maximum encoded size of a token's permissions in bytes. Forwarded requests carry them in a header.
 const MAX_ACCESS_BYTES: usize = 4096;
@@ -33,6 +35,29 @@ pub enum TokenError {
     NoSuchGrant(String),
     #[error("the stack patterns and grants exceed {MAX_ACCESS_BYTES} bytes; use wildcards")]
     TooLarge,
+    #[error(
+        "cannot add or remove the grant {0} until all managers are upgraded; \"ctl status\" lists \
+         them. Until then, every deployer has domain=* and port=1024-65535, and no quota"
+    )]
+    Inactive(String),
+}
+
+/// Returns whether tokens are still written in the format of protocol version 9.
+#[must_use]
+pub fn is_legacy_cluster(store: &Store) -> bool {
+    !Feature::Ownership.is_in(cluster_protocol(store))
+}
+
+/// Checks that all managers know the kinds of `grants`.
+///
+/// # Errors
+/// Fails for the first grant that an older manager would ignore.
+pub fn check_active(store: &Store, grants: &[String]) -> Result<(), TokenError> {
+    let is_new = |text: &&String| text.parse::<Grant>().is_ok_and(|one| one.kind.needs_ownership());
+    match grants.iter().find(is_new).filter(|_| is_legacy_cluster(store)) {
+        Some(grant) => Err(TokenError::Inactive(grant.clone())),
+        None => Ok(()),
+    }
 }
 
 /// Validates the name and permissions of a token. Returns the permissions in canonical order.
@@ -68,14 +93,21 @@ pub fn validate(name: &str, mut access: Access) -> Result<Access, TokenError> {
 ///
 /// # Errors
 /// Fails if a grant to add is invalid, or the token lacks a grant to remove.
-pub fn with_grants(token: &Token, add: &[String], remove: &[String]) -> Result<Token, TokenError> {
+pub fn with_grants(
+    store: &Store,
+    token: &Token,
+    add: &[String],
+    remove: &[String],
+) -> Result<Token, TokenError> {
+    check_active(store, &[add, remove].concat())?;
     let mut access = token.access.clone();
     if let Some(missing) = remove.iter().find(|grant| !access.grants.contains(grant)) {
         return Err(TokenError::NoSuchGrant(missing.clone()));
     }
     access.grants.retain(|grant| !remove.contains(grant));
     access.grants.extend_from_slice(add);
-    Ok(Token { access: validate(&token.name, access)?, ..token.clone() })
+    let is_legacy = is_legacy_cluster(store);
+    Ok(Token { access: validate(&token.name, access)?, is_legacy, ..token.clone() })
 }
 
 /// Finds a token by name or ID.

@@ -70,7 +70,7 @@ impl<'a> NodeAssignedPorts<'a> {
 
 /// Returns the service's ports with unspecified published ports allocated. Host-mode ports stay 0,
 /// because each task's node picks them.
-pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
+pub(crate) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     let mut ports: Vec<PortSpec> = Vec::with_capacity(service.spec.ports.len());
     // Collect all fixed ports up front, including those listed after a dynamic port.
     let fixed = service.spec.ports.iter().filter(|port| port.published_port != 0);
@@ -91,11 +91,13 @@ pub(super) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
 /// Returns a free port number, or 0 if the range is exhausted.
 fn find_free_port(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
     let picks = NodeAssignedPorts::from_store(store);
+    let reserved: Vec<_> = store.reserved_ports(service.stack).collect();
     let is_free = |number: &u32| {
         let candidate = PortSpec { published_port: *number, ..port.clone() };
         !own.iter().any(|other| other.conflicts_with(&candidate))
             && owner(store, &service.spec.name, &candidate).is_none()
             && picks.owner(&candidate).is_none()
+            && !reserved.iter().any(|(_, other)| other.conflicts_with(&candidate))
     };
     port.candidates().find(is_free).unwrap_or(0)
 }

@@ -7,6 +7,7 @@ use crate::allocator::PortInUse;
 use crate::lookup::LookupError;
 use crate::network::NetworkError;
 use crate::secrets_configs::PayloadError;
+use crate::store::Reserved;
 use crate::volume_operation::backup::PolicyError;
 
 /// Error returned when a stack or service cannot be created or changed.
@@ -43,6 +44,30 @@ pub enum DeployError {
         route: String,
         /// The reason.
         problem: Box<RouteProblem>,
+    },
+    /// Another stack has reserved a host name or port.
+    #[error("service {service}: {reserved}")]
+    Reserved {
+        /// The service.
+        service: String,
+        /// Position of the route in the service's spec, or `None` for a published port.
+        route: Option<usize>,
+        /// The reservation.
+        reserved: Reserved,
+    },
+    /// A reservation to release does not exist.
+    #[error(
+        "stack {stack} has not reserved {name} (reserved: {}); if a service of the stack still \
+         uses it, remove it from that service first",
+        if .reserved.is_empty() { "nothing".to_owned() } else { reserved.join(", ") }
+    )]
+    NotReserved {
+        /// The stack.
+        stack: String,
+        /// The requested host name or port.
+        name: String,
+        /// The stack's reservations.
+        reserved: Vec<String>,
     },
     /// A service publishes a port of the HTTP ingress while routes exist.
     #[error(

@@ -58,6 +58,7 @@ pub fn join_labeled_stack(
         spec: Arc::new(StackSpec { name: name.clone(), ..StackSpec::default() }),
         revision: 0,
         removing: false,
+        reserved: Default::default(),
     });
     if stack.removing {
         return Err(DeployError::Removing { name });

@@ -83,6 +83,7 @@ pub(super) fn check(store: &Store, changes: &Changes) -> Result<(), DeployError>
         Change::Put { object: Object::Service(service), .. } => Some(&**service),
         _ => None,
     });
+    written.clone().try_for_each(|service| super::reservations::check(store, changes, service))?;
     let is_relevant = |service: &&Service| {
         !service.routes().is_empty() || (store.has_routes() && !service.spec.ports.is_empty())
     };

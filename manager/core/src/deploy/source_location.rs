@@ -38,7 +38,11 @@ impl DeployError {
             | Self::ReplicasUndecided { volume: name, .. } => volume(name),
             Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),
             Self::HiddenFiles { name, .. } => Some(format!("{}/driver_opts", volume(name)?)),
-            Self::Route { service: name, index, .. } => {
+            Self::Reserved { service: name, route: None, .. } => {
+                Some(format!("{}/ports", service(name)?))
+            }
+            Self::Route { service: name, index, .. }
+            | Self::Reserved { service: name, route: Some(index), .. } => {
                 Some(format!("{}/x-shoal-ingress/{index}", service(name)?))
             }
             Self::Port { service: name, .. } | Self::IngressPort { service: name, .. } => {

@@ -92,6 +92,7 @@ pub fn deploy_stack(
                 spec: Arc::new(spec),
                 revision: 1,
                 removing: false,
+                reserved: Default::default(),
             },
         ),
         Some(old) => changes.update(

@@ -40,6 +40,8 @@ enum RollbackBlocked {
     NameInUse { name: String, owner: String },
     #[error("host {host} is now routed to service {owner}")]
     HostInUse { host: String, owner: String },
+    #[error(transparent)]
+    Reserved(crate::store::Reserved),
 }
 
 /// The update actions allowed for a service in this pass.
@@ -502,6 +504,12 @@ impl Updater<'_> {
                 let (host, owner) = (route.host.clone(), owner.spec.name.clone());
                 return Err(RollbackBlocked::HostInUse { host, owner });
             }
+        }
+        let restored = Service { spec: earlier.spec.clone(), ..service.clone() };
+        if let Some((_, _, reserved)) =
+            store.reservation_conflict(&restored, store.host_owner(service))
+        {
+            return Err(RollbackBlocked::Reserved(reserved));
         }
         Ok(earlier)
     }

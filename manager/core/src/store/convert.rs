@@ -408,6 +408,8 @@ impl From<&Stack> for v1::Stack {
             spec: Some((*stack.spec).clone()),
             revision: stack.revision,
             removing: stack.removing,
+            reserved: (stack.reserved != v1::StackReservations::default())
+                .then(|| stack.reserved.clone()),
         }
     }
 }
@@ -422,6 +424,7 @@ impl TryFrom<v1::Stack> for Stack {
             spec: Arc::new(stack.spec.unwrap_or_default()),
             revision: stack.revision,
             removing: stack.removing,
+            reserved: stack.reserved.unwrap_or_default(),
         })
     }
 }

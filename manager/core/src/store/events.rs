@@ -363,9 +363,13 @@ fn stack(old: Option<&Stack>, new: &Stack) -> Option<EntryBuilder> {
     match old {
         None => Some(builder("create").with("source", &new.spec.source)),
         Some(old) if new.removing => (!old.removing).then(|| builder("remove")),
-        Some(old) => (old.revision != new.revision).then(|| {
-            builder("update").with("revision", new.revision).with("source", &new.spec.source)
-        }),
+        Some(old) if old.revision == new.revision => {
+            let [had, has] = [old, new].map(|stack| stack.reserved.names().len());
+            builder("update").change("reservations", had, has).if_any()
+        }
+        Some(_) => {
+            Some(builder("update").with("revision", new.revision).with("source", &new.spec.source))
+        }
     }
 }
 

@@ -604,6 +604,8 @@ pub struct Stack {
     pub revision: u64,
     /// Whether the stack is being removed. It is deleted after its services.
     pub removing: bool,
+    /// Host names and ports that the stack owns but does not use. The store adds them.
+    pub reserved: shoal_proto::v1::StackReservations,
 }
 
 /// One immutable version of a secret, config, project file tree, credential, or cluster registry

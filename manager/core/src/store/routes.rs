@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use shoal_proto::v1::HttpRoute;
 
-use super::{Key, Service, Store};
+use super::{Key, Service, Stack, Store};
 
 const WILDCARD: &str = "*";
 
@@ -18,6 +18,12 @@ pub(super) struct RouteIndex(OrdMap<(String, String, String), Key>);
 fn index_key(host: &str, path: &str) -> (String, String, String) {
     let (label, domain) = host.split_once('.').unwrap_or((host, ""));
     (domain.to_owned(), label.to_owned(), path.to_owned())
+}
+
+/// Returns whether a request could match both hosts, each of which may be a wildcard.
+pub(crate) fn hosts_overlap(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|host| host.split_once('.').unwrap_or((host, "")));
+    one.1 == other.1 && (one.0 == other.0 || one.0 == WILDCARD || other.0 == WILDCARD)
 }
 
 impl RouteIndex {
@@ -83,7 +89,10 @@ impl Store {
     pub fn host_owners(&self, host: &str) -> BTreeSet<String> {
         let holders = self.claims.routes.overlapping(host).into_iter();
         let services = holders.filter_map(|(_, key)| self.service_by_key(key));
-        services.map(|service| self.host_owner(service).to_owned()).collect()
+        let reserves =
+            |stack: &&Arc<Stack>| stack.reserved.hosts.iter().any(|one| hosts_overlap(one, host));
+        let idle = self.stacks().filter(reserves).map(|stack| stack.spec.name.clone());
+        services.map(|service| self.host_owner(service).to_owned()).chain(idle).collect()
     }
 
     /// Returns a service whose routes keep the service `by` from adding this route.
@@ -93,16 +102,26 @@ impl Store {
             return self.service_by_key(holder).filter(|_| holder != by);
         }
         let service = self.service_by_key(by)?;
-        let state = self.cluster().and_then(|cluster| cluster.state.ingress.as_ref());
+        self.host_conflict(service, host)
+    }
+
+    /// Returns a service of another owner that routes an overlapping host without sharing it.
+    pub(super) fn host_conflict(&self, service: &Service, host: &str) -> Option<&Arc<Service>> {
         self.claims.routes.overlapping(host).into_iter().find_map(|(other_host, holder)| {
             let other = self.service_by_key(holder)?;
-            let is_own = holder == by || (other.stack.is_some() && other.stack == service.stack);
+            let is_own =
+                other.id == service.id || (other.stack.is_some() && other.stack == service.stack);
             let owners = [self.host_owner(service), self.host_owner(other)];
-            let is_shared = state.iter().flat_map(|state| &state.shared_hosts).any(|shared| {
-                (shared.host == host || shared.host == other_host)
-                    && owners.iter().all(|owner| shared.stacks.iter().any(|name| name == owner))
-            });
-            (!is_own && !is_shared).then_some(other)
+            (!is_own && !self.is_shared([host, &other_host], owners)).then_some(other)
+        })
+    }
+
+    /// Returns whether an admin has shared one of two overlapping hosts between both owners.
+    pub(super) fn is_shared(&self, hosts: [&str; 2], owners: [&str; 2]) -> bool {
+        let state = self.cluster().and_then(|cluster| cluster.state.ingress.as_ref());
+        state.iter().flat_map(|state| &state.shared_hosts).any(|shared| {
+            hosts.contains(&shared.host.as_str())
+                && owners.iter().all(|owner| shared.stacks.iter().any(|name| name == owner))
         })
     }
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{self, Access, ObjectKind};
+use shoal_proto::api::grant::LEGACY_GRANTS;
+use shoal_proto::v1::{self, Access, ObjectKind, UserRole};
 use shoal_proto::{Timestamp, TokenId};
 
 use super::{ConvertError, Key, Meta, Store};
@@ -24,6 +25,22 @@ pub struct Token {
     pub created_by: String,
     /// SHA-256 digest of the secret.
     pub hash: Vec<u8>,
+    /// Whether the token is stored without [`LEGACY_GRANTS`], which managers of protocol version 9
+    /// reject. `access` includes them.
+    pub is_legacy: bool,
+}
+
+impl Token {
+    /// Gives a legacy deployer's token its implicit grants.
+    #[must_use]
+    pub fn with_legacy_grants(mut self) -> Self {
+        if self.is_legacy && self.access.role() == UserRole::Deployer {
+            self.access.grants.extend(LEGACY_GRANTS.map(str::to_owned));
+            self.access.grants.sort();
+            self.access.grants.dedup();
+        }
+        self
+    }
 }
 
 impl Store {
@@ -63,7 +80,11 @@ impl From<&Token> for v1::ApiToken {
 
 impl From<&Token> for v1::StoredToken {
     fn from(token: &Token) -> Self {
-        Self { token: Some(token.into()), hash: token.hash.clone() }
+        let mut public = v1::ApiToken::from(token);
+        if let Some(access) = public.access.as_mut().filter(|_| token.is_legacy) {
+            access.grants.retain(|grant| !LEGACY_GRANTS.contains(&grant.as_str()));
+        }
+        Self { token: Some(public), hash: token.hash.clone(), explicit_grants: !token.is_legacy }
     }
 }
 
@@ -80,6 +101,8 @@ impl TryFrom<v1::StoredToken> for Token {
             expires_at: token.expires_at,
             created_by: token.created_by,
             hash: stored.hash,
-        })
+            is_legacy: !stored.explicit_grants,
+        }
+        .with_legacy_grants())
     }
 }

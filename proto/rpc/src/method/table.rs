@@ -216,6 +216,7 @@ const STACKS: &[Method] = &[
     rpc("PlanStack", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
+    rpc("ReleaseReservations", Operator, Leader),
 ];
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];

@@ -1,0 +1,131 @@
+//! Decides which published ports and host names a deployer may claim.
+//!
+//! What a stack already has needs no grant, and everything else does. The store keeps other stacks'
+//! host names and ports exclusive, except for ports that admins may share between nodes.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use shoal_proto::StackId;
+use shoal_proto::net::port::format_range;
+use shoal_proto::v1::{HttpRoute, PortProtocol, PortSpec};
+
+use super::{Denied, Grant, GrantKind, Policy};
+use crate::ingress;
+use crate::store::{Service, Stack, hosts_overlap, subtract_ranges};
+
+impl Policy<'_> {
+    fn services_of(&self, stack: Option<StackId>) -> impl Iterator<Item = &Arc<Service>> {
+        stack.into_iter().flat_map(|id| self.store.stack_services(id))
+    }
+
+    fn stack_of(&self, service: &Service) -> Option<&Arc<Stack>> {
+        self.store.stack(service.stack?)
+    }
+
+    /// Checks the host names of the service's routes, and the secrets that they use.
+    pub(super) fn check_routes(&self, service: &Service) -> Result<(), Denied> {
+        let current = self.services_of(service.stack).flat_map(|one| one.routes());
+        let current: Vec<&HttpRoute> = current.collect();
+        let reserved = self.stack_of(service).into_iter().flat_map(|stack| &stack.reserved.hosts);
+        let owned: Vec<&String> = current.iter().map(|route| &route.host).chain(reserved).collect();
+        for route in &service.spec.routes {
+            let host = &route.host;
+            let covers =
+                |own: &&String| *own == host || (own.starts_with('*') && hosts_overlap(own, host));
+            if !owned.iter().any(covers) {
+                self.require_grant(GrantKind::Domain, host, &format!("a route for {host}"))?;
+            }
+            let is_kept = |old: &&HttpRoute| {
+                (&old.host, &old.certificate, &old.key, &old.basic_auth)
+                    == (host, &route.certificate, &route.key, &route.basic_auth)
+            };
+            if !current.iter().any(is_kept) {
+                route.secrets().try_for_each(|secret| self.check_reference(secret))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the ports of the service that are not assigned automatically.
+    pub(super) fn check_ports(&self, service: &Service) -> Result<(), Denied> {
+        let reserved = self.stack_of(service).into_iter().flat_map(|stack| &stack.reserved.ports);
+        let current = self.services_of(service.stack).flat_map(|one| one.chosen_ports());
+        let owned: Vec<PortSpec> = current.chain(reserved.cloned()).collect();
+        let granted: Vec<_> = self.grants().filter_map(|grant| grant.ports()).collect();
+        for port in &service.spec.ports {
+            // Another address is another port: the host may use it there.
+            let kept = owned.iter().filter(|own| {
+                own.protocol == port.protocol
+                    && (own.host_ip.is_empty() || address(own) == address(port))
+            });
+            let kept: Vec<_> = kept.filter_map(PortSpec::chosen_ports).collect();
+            let pool =
+                (port.published_from != 0).then_some(port.published_from..=port.published_to);
+            let wanted = port.chosen_ports().into_iter().chain(pool);
+            for new in wanted.flat_map(|numbers| subtract_ranges(numbers, &kept)) {
+                self.check_port_owner(port, &new)?;
+                if let Some(missing) = subtract_ranges(new, &granted).into_iter().next() {
+                    let pattern = format_range(missing);
+                    let subject = format!("publishing port {pattern}/{}", port.protocol());
+                    let grant = Grant { kind: GrantKind::Port, pattern };
+                    return Err(Denied::Grant { subject, grant });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that `numbers` belong to nothing outside the user's stacks, in any mode. A deployer
+    /// could otherwise wait for a host-mode port on the owner's node.
+    fn check_port_owner(
+        &self,
+        port: &PortSpec,
+        numbers: &RangeInclusive<u32>,
+    ) -> Result<(), Denied> {
+        let overlaps = |other: &PortSpec| {
+            let is_wildcard = |one: &PortSpec| address(one).is_none_or(|ip| ip.is_unspecified());
+            other.protocol == port.protocol
+                && other.chosen_ports().is_some_and(|theirs| {
+                    theirs.start() <= numbers.end() && numbers.start() <= theirs.end()
+                })
+                && (is_wildcard(port) || is_wildcard(other) || address(port) == address(other))
+        };
+        let owned = |name: &str, owner: String, remedy: String| {
+            Err(Denied::Owned { subject: format!("port {name}"), owner, remedy })
+        };
+        let mut has_routes = self.store.has_routes();
+        for stack in self.store.stacks().filter(|stack| !stack.removing) {
+            let name = &stack.spec.name;
+            has_routes |= !stack.reserved.hosts.is_empty() && !self.manages(name);
+            let reserved = stack.reserved.ports.iter().find(|other| overlaps(other));
+            if let Some(port) = reserved.filter(|_| !self.manages(name)) {
+                let port = port.reservation_name();
+                let remedy =
+                    format!("an admin can release it with \"ctl stack release {name} {port}\"");
+                return owned(&port, format!("stack {name}"), remedy);
+            }
+        }
+        for other in self.store.services() {
+            let published = other.chosen_ports().find(overlaps);
+            if let Some(port) = published.filter(|_| !self.manages_id(other.stack)) {
+                let (owner, remedy) = (format!("service {}", other.spec.name), "use another port");
+                return owned(&port.reservation_name(), owner, remedy.to_owned());
+            }
+        }
+        let mut proxy_ports = ingress::settings(self.store).ports().into_iter().map(u32::from);
+        match proxy_ports.find(|number| numbers.contains(number)) {
+            Some(number) if has_routes && port.protocol() == PortProtocol::Tcp => {
+                let remedy = "give the service a route with x-shoal-ingress".to_owned();
+                owned(&format!("{number}/tcp"), "the HTTP ingress".to_owned(), remedy)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the port's host address, or `None` for all addresses.
+fn address(port: &PortSpec) -> Option<IpAddr> {
+    port.host_ip.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+}

@@ -1,0 +1,42 @@
+//! The message for a missing grant, and the grants of tokens from release 0.1.
+
+/// The grants of a deployer's token that was created before ports and host names needed any.
+pub const LEGACY_GRANTS: [&str; 2] = ["domain=*", "port=1024-65535"];
+
+/// Explains that `subject` needs `grant`, and names the command that adds it. `user` is the
+/// caller's name, such as `token:ci`. The command has a placeholder if that names no token.
+#[must_use]
+pub fn missing_grant_message(subject: &str, grant: &str, user: &str) -> String {
+    let token = shell_word(user.strip_prefix("token:").unwrap_or("TOKEN"));
+    format!(
+        "permission denied: {subject} needs the grant {grant}; an admin can add it with \"ctl \
+         token update {token} --grant-add {}\"",
+        shell_word(grant)
+    )
+}
+
+/// Quotes `text` if necessary. A deployer chooses it, and an admin pastes it into a shell.
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@=".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace(char::is_control, "?").replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_is_safe_to_paste() {
+        for (grant, word) in [
+            ("port=22", "port=22"),
+            ("domain=*.x.org", "'domain=*.x.org'"),
+            ("bind=/a'$(id)\n", r"'bind=/a'\''$(id)?'"),
+        ] {
+            let message = missing_grant_message("it", grant, "token:ci");
+            let command = format!("\"ctl token update ci --grant-add {word}\"");
+            assert!(message.ends_with(&command), "{message}");
+        }
+    }
+}
