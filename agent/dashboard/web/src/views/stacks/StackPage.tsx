@@ -17,6 +17,7 @@ import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { DependencyGraph } from "./DependencyGraph";
 import { RemoveStackDialog, RollbackStackDialog } from "./dialogs";
+import { Reservations } from "./Reservations";
 import { Revisions } from "./Revisions";
 import { StackSourceView } from "./StackSourceView";
 
@@ -48,6 +49,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
       </Card>
       <DependencyGraph services={services} />
       {services.some(({ spec }) => spec?.routes.length) && <RouteCard stack={name} />}
+      <Reservations stack={stack} />
       <UsageCharts stack={name} />
     </>
   );

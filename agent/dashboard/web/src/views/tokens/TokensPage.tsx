@@ -9,12 +9,22 @@ import { Badge, Tags } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { Page } from "@/ui/Page";
-import { Empty, Loaded } from "@/ui/states";
+import { Empty, Loaded, Notices } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
 import { CreateTokenDialog, RevokeTokenDialog } from "./dialogs";
 
 const POLL_INTERVAL_MS = 5000;
+
+/** The grants of deployers' tokens from release 0.1. */
+const BROAD_GRANTS = ["domain=*", "port=1024-65535"];
+
+function narrowingAdvice({ name, access }: ApiToken) {
+  const broad = BROAD_GRANTS.filter((grant) => access?.grants.includes(grant));
+  if (broad.length === 0) return undefined;
+  const flags = broad.map((grant) => `--grant-rm '${grant}'`).join(" ");
+  return `Token ${name} has broad grants. Its stacks keep their ports and host names if you narrow them with: ctl token update ${name} ${flags}`;
+}
 
 function expiry({ expiresAt }: ApiToken) {
   if (!expiresAt) return "Never";
@@ -63,6 +73,7 @@ export function TokensPage() {
       description="Credentials for the API, the CLI and this dashboard."
       actions={actions}
     >
+      <Notices tone="warning" messages={query.data?.tokens.map(narrowingAdvice) ?? []} />
       <Card>
         <Loaded query={query}>
           {({ tokens }) => (

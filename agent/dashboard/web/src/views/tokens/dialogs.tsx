@@ -16,6 +16,8 @@ const ROLES = new Map([
   [UserRole.ADMIN, "May do everything. Equivalent to root on every node."],
 ]);
 
+const words = (text: string) => text.match(/[^\s,]+/g) ?? [];
+
 export function CreateTokenDialog() {
   const [role, setRole] = useState(UserRole.VIEWER);
   const submit: SubmitHandler = async (field) => {
@@ -23,7 +25,7 @@ export function CreateTokenDialog() {
     const days = Number(field("days"));
     const { secret } = await api.tokens.createToken({
       name,
-      access: { role, stacks: field("stacks").match(/[^\s,]+/g) ?? [] },
+      access: { role, stacks: words(field("stacks")), grants: words(field("grants")) },
       expiresIn: days ? { seconds: BigInt(days * SECONDS_PER_DAY) } : undefined,
     });
     openDialog(<NewTokenDialog secret={secret} />);
@@ -45,12 +47,19 @@ export function CreateTokenDialog() {
         ))}
       </SelectField>
       {role === UserRole.DEPLOYER && (
-        <InputField
-          label="Stacks"
-          name="stacks"
-          required
-          hint="Names or patterns, such as: shop, preview-*"
-        />
+        <>
+          <InputField
+            label="Stacks"
+            name="stacks"
+            required
+            hint="Names or patterns, such as: shop, preview-*"
+          />
+          <InputField
+            label="Grants"
+            name="grants"
+            hint="Needed for new routes and fixed ports, such as: domain=*.example.com, port=8000-8099"
+          />
+        </>
       )}
       <InputField
         label="Days until it expires"
