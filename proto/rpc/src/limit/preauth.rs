@@ -1,6 +1,8 @@
 //! Bounded slots for unauthenticated clients. When they are full, the oldest entry of the host with
-//! the most entries is evicted, so a flooding host only displaces itself.
+//! the most entries is evicted, so a flooding host only displaces itself. IPv6 hosts are first
+//! compared by /48, because one site may use all 65,536 of its /64 networks.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -27,11 +29,55 @@ impl<T> FairSlots<T> {
         if self.entries.len() <= self.capacity {
             return None;
         }
-        let mut counts = BTreeMap::<IpAddr, usize>::new();
-        self.entries.iter().for_each(|(host, _)| *counts.entry(*host).or_default() += 1);
-        let max = counts.values().max()?;
-        let oldest = self.entries.iter().position(|(host, _)| counts.get(host) == Some(max))?;
-        self.entries.remove(oldest).map(|(_, holder)| holder)
+        self.evict_to(self.capacity, |_| 1).pop()
+    }
+
+    /// Evicts the oldest entry of the host with the greatest total weight, until the weight of all
+    /// entries is at most `limit`. Returns the evicted entries. Entries without weight stay.
+    pub fn evict_to(&mut self, limit: usize, weight: impl Fn(&T) -> usize) -> Vec<T> {
+        let weights: Vec<usize> = self.iter().map(weight).collect();
+        let mut excess = weights.iter().sum::<usize>().saturating_sub(limit);
+        if excess == 0 {
+            return Vec::new();
+        }
+        // Rank each entry by what its group will weigh when the entry is the next to be evicted.
+        let mut order: Vec<usize> = (0..weights.len()).filter(|at| weights[*at] > 0).collect();
+        let mut ranks = vec![0; weights.len()];
+        for group in [host_key, site_key] {
+            let mut totals = BTreeMap::<IpAddr, usize>::new();
+            for &at in order.iter().rev() {
+                let total = totals.entry(group(self.entries[at].0)).or_default();
+                *total += weights[at];
+                ranks[at] = *total;
+            }
+            order.sort_unstable_by_key(|&at| (Reverse(ranks[at]), at));
+        }
+        let mut is_evicted = vec![false; weights.len()];
+        for at in order {
+            is_evicted[at] = excess > 0;
+            excess = excess.saturating_sub(weights[at]);
+        }
+        let mut evicted = Vec::new();
+        for (entry, is_evicted) in std::mem::take(&mut self.entries).into_iter().zip(is_evicted) {
+            match is_evicted {
+                true => evicted.push(entry.1),
+                false => self.entries.push_back(entry),
+            }
+        }
+        evicted
+    }
+
+    /// Returns the holders, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.entries.iter().map(|(_, holder)| holder)
+    }
+}
+
+/// Like [`host_key`], but groups a whole IPv6 /48, the usual allocation of a site (RFC 6177).
+pub fn site_key(address: IpAddr) -> IpAddr {
+    match host_key(address) {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into(),
+        address => address,
     }
 }
 
@@ -72,6 +118,19 @@ mod tests {
             let evicted = slots.add(IpAddr::from([192, 0, 2, number]), usize::from(number));
             assert_eq!(evicted, usize::from(number).checked_sub(CAPACITY));
         }
+    }
+
+    #[test]
+    fn evicts_by_weight_and_counts_a_site_as_one_client() {
+        let mut slots = FairSlots::new(usize::MAX);
+        slots.add([192, 0, 2, 1].into(), 5);
+        slots.add([192, 0, 2, 2].into(), 0);
+        slots.add([192, 0, 2, 2].into(), 20);
+        for network in 0..10 {
+            slots.add([0x2001, 0xdb8, 0, network, 0, 0, 0, 1].into(), 1);
+        }
+        assert_eq!(slots.evict_to(12, |weight| *weight), [20, 1, 1, 1]);
+        assert!(slots.evict_to(12, |weight| *weight).is_empty());
     }
 
     #[test]
