@@ -177,6 +177,7 @@ async fn run_session(
     let mut conflicts = node.network.port_conflicts();
     conflicts.mark_changed();
     let mut encryption = node.network.encryption();
+    let mut addresses = node.network.host_addresses();
     let mut description =
         crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
     description.volumes = volumes.borrow_and_update().clone();
@@ -251,11 +252,13 @@ async fn run_session(
                 let warnings = Some(warnings.borrow().clone());
                 let warnings = warnings.filter(|warnings| *warnings != Default::default());
                 let encryption = encryption.borrow().clone();
-                let inventory = Inventory { encryption, warnings, volumes, unschedulable_reason, port_conflicts };
+                let host_addresses = addresses.borrow().iter().map(ToString::to_string).collect();
+                let inventory = Inventory { encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             // The next iteration sends the inventory.
             Ok(()) = encryption.changed() => conflicts.mark_changed(),
+            Ok(()) = addresses.changed() => conflicts.mark_changed(),
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
             Ok(()) = announcement.changed() => conflicts.mark_changed(),
             report = images.next() => {

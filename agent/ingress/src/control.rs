@@ -31,6 +31,10 @@ pub(crate) fn difference(old: &ProxyUpdate, new: &ProxyUpdate) -> ProxyUpdate {
     ProxyUpdate {
         full: false,
         settings: new.settings.clone().filter(|_| old.settings != new.settings),
+        cluster_addresses: new
+            .cluster_addresses
+            .clone()
+            .filter(|_| old.cluster_addresses != new.cluster_addresses),
         routes: changed(&old.routes, &new.routes),
         endpoints: changed(&old.endpoints, &new.endpoints),
         certificates: changed(&old.certificates, &new.certificates),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use shoal_proto::v1::ProxyUpdate;
 use shoal_sandbox::Confine;
 use shoal_sandbox::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
@@ -26,15 +27,30 @@ use crate::proxy::{Proxy, Scheme};
 /// How long a process without listeners waits for an agent before it exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Limit of the heap and the stacks. Beyond it, the process aborts and the agent restarts it.
+/// Clients are evicted at less than half of it, because their share is only estimated.
+const MAX_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Runs the proxy and exits if this process was started as the proxy, and returns otherwise. Must
 /// be called before `main` starts a thread.
 pub fn run_if_proxy(confine: Confine) {
-    PROFILE.run_if_selected(confine, run);
+    if PROFILE.is_selected() {
+        let max_files = set_resource_limits();
+        PROFILE.run_if_selected(confine, |agents| run(agents, max_files?));
+    }
 }
 
-fn run(agents: StdUnixListener) -> io::Result<()> {
-    let server = Server::new()?;
+/// Limits the process's memory, and allows it as many open files as possible. Returns that number.
+fn set_resource_limits() -> io::Result<usize> {
+    let memory = getrlimit(Resource::Data).maximum.unwrap_or(u64::MAX).min(MAX_MEMORY_BYTES);
+    setrlimit(Resource::Data, Rlimit { current: Some(memory), maximum: Some(memory) })?;
+    let files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files })?;
+    Ok(files.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX))
+}
+
+fn run(agents: StdUnixListener, max_files: usize) -> io::Result<()> {
+    let server = Server::new(max_files)?;
     workers::runtime()?.block_on(async { server.run(UnixListener::from_std(agents)?).await })
 }
 
@@ -48,10 +64,11 @@ struct Server {
 }
 
 impl Server {
-    fn new() -> io::Result<Self> {
+    fn new(max_files: usize) -> io::Result<Self> {
         let access_log = Arc::new(AccessLog::default());
         let log = Arc::clone(&access_log);
-        let proxy = Proxy::new(Box::new(move |line| log.push(line))).map_err(io::Error::other)?;
+        let proxy = Proxy::new(Box::new(move |line| log.push(line)), max_files)
+            .map_err(io::Error::other)?;
         let (config, workers) = (Config::default(), Workers::start()?);
         Ok(Self { proxy, config, workers, access_log, http: None, https: None })
     }

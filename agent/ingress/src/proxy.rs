@@ -4,16 +4,20 @@
 //! change affects only requests that start afterward, and closes no client connection.
 
 mod activity;
+mod backlog;
 mod balancer;
 mod basic_auth;
 mod body;
-mod client_limits;
+mod budget;
+mod cluster_addresses;
 mod config;
 mod endpoint;
 mod forward;
 mod handler;
 mod headers;
 mod listener;
+mod pacing;
+mod password_checks;
 mod path;
 mod rejection;
 mod route_table;
@@ -23,6 +27,7 @@ mod tests;
 mod tls;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -32,11 +37,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::balancer::Balancer;
-use self::client_limits::ClientLimits;
+use self::budget::Budget;
+pub use self::cluster_addresses::ClusterAddresses;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
+use self::password_checks::PasswordChecks;
 use self::route_table::RouteTable;
 pub use self::stats::{LATENCY_BUCKETS, RouteStats};
 use self::tls::Certificates;
+
+/// Maximum number of idle connections to tasks, which keep their buffers but belong to no client.
+const MAX_IDLE_CONNECTIONS: usize = 2048;
 
 /// A reverse proxy. Clones share their configuration.
 ///
@@ -50,7 +60,10 @@ struct Shared {
     certificates: Arc<Certificates>,
     tls: TlsAcceptor,
     access_log: Box<dyn Fn(String) + Send + Sync>,
-    limits: Arc<ClientLimits>,
+    budget: Arc<Budget>,
+    password_checks: Arc<PasswordChecks>,
+    /// Maximum number of idle connections to all tasks together.
+    max_idle_connections: usize,
     connections: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -58,25 +71,38 @@ struct Shared {
 #[derive(Default)]
 struct State {
     settings: Settings,
+    cluster_addresses: ClusterAddresses,
     routes: RouteTable,
     services: HashMap<String, Arc<Balancer>>,
     challenges: BTreeMap<String, String>,
 }
 
+impl State {
+    fn is_trusted_proxy(&self, address: IpAddr) -> bool {
+        self.cluster_addresses.matches(&self.settings.trusted_proxies, address)
+    }
+}
+
 impl Proxy {
     /// Creates a proxy without routes. `access_log` receives one JSON object per request, and must
-    /// not block.
+    /// not block. `max_files` is the number of file descriptors that the process may open.
     ///
     /// # Errors
     /// Fails if TLS cannot be initialized.
-    pub fn new(access_log: Box<dyn Fn(String) + Send + Sync>) -> Result<Self, rustls::Error> {
+    pub fn new(
+        access_log: Box<dyn Fn(String) + Send + Sync>,
+        max_files: usize,
+    ) -> Result<Self, rustls::Error> {
         let certificates = Arc::new(Certificates::default());
         Ok(Self(Arc::new(Shared {
             state: RwLock::default(),
             tls: tls::acceptor(certificates.clone())?,
             certificates,
             access_log,
-            limits: Arc::default(),
+            // The rest is for the listeners and for connections that are being closed.
+            budget: Budget::new(max_files / 4 * 3),
+            password_checks: Arc::default(),
+            max_idle_connections: MAX_IDLE_CONNECTIONS.min(max_files / 8),
             connections: TaskTracker::new(),
             shutdown: CancellationToken::new(),
         })))
@@ -90,6 +116,7 @@ impl Proxy {
         let state = &self.0.state;
         match change {
             Change::Settings(settings) => state.write().settings = settings,
+            Change::ClusterAddresses(addresses) => state.write().cluster_addresses = addresses,
             Change::Routes { host, routes } => state.write().routes.set(host, routes)?,
             Change::Endpoints { service, addresses } => {
                 state.write().services.entry(service).or_default().set(&addresses);

@@ -340,7 +340,8 @@ impl FlowCleaner {
         }
         let conntrack = Conntrack::open()?;
         if *scan == ScanScope::All {
-            let addresses = crate::kernel::link::host_addresses().map_err(io::Error::other)?;
+            let addresses =
+                crate::kernel::link::host_addresses(|_| true).map_err(io::Error::other)?;
             self.state().addresses = addresses;
         }
         let mut count = 0;

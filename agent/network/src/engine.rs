@@ -6,6 +6,7 @@ pub(crate) mod conntrack_limit;
 mod dns_clients;
 pub(crate) mod drift_monitor;
 mod encryption;
+mod host_addresses;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
@@ -16,7 +17,7 @@ mod switch_ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -125,6 +126,7 @@ struct Shared {
     is_encrypted: AtomicBool,
     encryption: watch::Sender<Option<NodeEncryption>>,
     flows: FlowCleaner,
+    host_addresses: watch::Sender<Vec<IpAddr>>,
     port_conflicts: watch::Sender<Vec<PortConflict>>,
     /// Overlay peers. Empty while this node has no networks.
     peers: watch::Sender<BTreeMap<Ipv4Addr, Peer>>,
@@ -231,6 +233,7 @@ impl Engine {
             is_encrypted: AtomicBool::new(false),
             encryption: watch::Sender::default(),
             flows: FlowCleaner::default(),
+            host_addresses: watch::Sender::default(),
             port_conflicts: watch::Sender::default(),
             peers,
             config,
@@ -240,6 +243,7 @@ impl Engine {
             engine.update_dns_client(&container).await?;
         }
         tokio::spawn(drift_monitor::run(engine.clone()));
+        host_addresses::watch(&engine)?;
         tokio::spawn(engine.shared.flows.clone().run());
         tokio::spawn(reachability::run(engine.clone(), known.clone()));
         tokio::spawn(reachability::path_mtu::run(engine.clone(), known));

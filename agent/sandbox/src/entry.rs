@@ -25,10 +25,20 @@ pub struct Profile {
 }
 
 impl Profile {
+    /// Returns whether this process was started under the profile's name.
+    #[must_use]
+    pub fn is_selected(self) -> bool {
+        std::env::args_os().next().is_some_and(|name| name == self.name)
+    }
+
     /// Returns unless this process was started under the profile's name. Otherwise drops
     /// privileges, calls `run` with the control socket and exits. Must be called first in `main`.
-    pub fn run_if_selected(self, confine: Confine, run: fn(UnixListener) -> io::Result<()>) {
-        if std::env::args_os().next().is_none_or(|name| name != self.name) {
+    pub fn run_if_selected(
+        self,
+        confine: Confine,
+        run: impl FnOnce(UnixListener) -> io::Result<()>,
+    ) {
+        if !self.is_selected() {
             return;
         }
         let result = self.prepare(confine).and_then(run);

@@ -164,7 +164,7 @@ impl Tasks {
         if *self.node.peers.borrow() != *self.assigned.peers() {
             self.node.peers.send_replace(self.assigned.peers().clone());
         }
-        if let Some(config) = self.assigned.ingress_config() {
+        if let Some(config) = self.assigned.ingress_config(self.node.fabric.network(), find) {
             self.node.ingress.apply(config).await;
         }
         self.node.cluster.send_if_modified(|known| {

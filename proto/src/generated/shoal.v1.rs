@@ -1364,6 +1364,10 @@ pub struct NodeStatus {
     /// When `address` last changed. Unset if it has not changed since the node joined.
     #[prost(message, optional, tag = "10")]
     pub address_changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// IP addresses of the host's interfaces. Connections from its containers may have any of them as
+    /// their source. Empty if the agent is too old to report them.
+    #[prost(string, repeated, tag = "11")]
+    pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -26355,6 +26359,26 @@ impl ::prost::Name for ProxyEndpoints {
         "/shoal.v1.ProxyEndpoints".into()
     }
 }
+/// The addresses that the connections of containers may have as their source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyClusterAddresses {
+    /// IP addresses of all nodes.
+    #[prost(string, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Gateway addresses of the container networks, with the prefix lengths of their subnets.
+    #[prost(string, repeated, tag = "2")]
+    pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ProxyClusterAddresses {
+    const NAME: &'static str = "ProxyClusterAddresses";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProxyClusterAddresses".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProxyClusterAddresses".into()
+    }
+}
 /// Configuration that an agent sends to its ingress proxy. An empty map value removes the entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyUpdate {
@@ -26381,6 +26405,8 @@ pub struct ProxyUpdate {
         ::prost::alloc::string::String,
         ProxyCertificate,
     >,
+    #[prost(message, optional, tag = "6")]
+    pub cluster_addresses: ::core::option::Option<ProxyClusterAddresses>,
 }
 impl ::prost::Name for ProxyUpdate {
     const NAME: &'static str = "ProxyUpdate";
@@ -29561,6 +29587,9 @@ pub struct Inventory {
     /// State of network encryption. Unset until the node knows the cluster's setting.
     #[prost(message, optional, tag = "5")]
     pub encryption: ::core::option::Option<NodeEncryption>,
+    /// See NodeStatus.
+    #[prost(string, repeated, tag = "7")]
+    pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";
@@ -29827,6 +29856,9 @@ pub struct Peer {
     /// Advertised address as HOST:PORT.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
+    /// See NodeStatus.
+    #[prost(string, repeated, tag = "6")]
+    pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the node's heartbeat has timed out. Its containers may still be running.
     #[prost(bool, tag = "3")]
     pub heartbeat_expired: bool,

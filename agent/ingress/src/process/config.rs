@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::route::parse_range;
-use shoal_proto::v1::{HttpRoute, IngressSettings, ProxyRoutes, ProxyUpdate, RouteTls};
+use shoal_proto::v1::{
+    HttpRoute, IngressSettings, ProxyClusterAddresses, ProxyRoutes, ProxyUpdate, RouteTls,
+};
 
 use crate::control::difference;
-use crate::proxy::{CertificatePem, Change, Redirect, Route, Settings};
+use crate::proxy::{CertificatePem, Change, ClusterAddresses, Redirect, Route, Settings};
 
 /// The configuration that the proxy has applied.
 #[derive(Default)]
@@ -23,7 +25,8 @@ impl Config {
     /// certificate, and moves between services in one change.
     pub(super) fn update(&mut self, update: ProxyUpdate) -> Vec<Change> {
         let update = if update.full { difference(&self.applied, &update) } else { update };
-        let mut changes = Vec::from_iter(update.settings.as_ref().map(settings));
+        let mut changes = Vec::from_iter(update.cluster_addresses.as_ref().map(cluster_addresses));
+        changes.extend(update.settings.as_ref().map(settings));
         for (service, endpoints) in update.endpoints {
             let addresses = endpoints.addresses.iter().flat_map(|text| text.parse()).collect();
             set(&mut self.applied.endpoints, &service, endpoints);
@@ -78,6 +81,13 @@ fn set<T: Default + PartialEq>(map: &mut BTreeMap<String, T>, key: &str, value: 
     let old =
         if value == T::default() { map.remove(key) } else { map.insert(key.to_owned(), value) };
     old.unwrap_or_default()
+}
+
+fn cluster_addresses(addresses: &ProxyClusterAddresses) -> Change {
+    Change::ClusterAddresses(ClusterAddresses::new(
+        addresses.nodes.iter().flat_map(|text| text.parse()),
+        addresses.gateways.iter().flat_map(|text| text.parse()).collect(),
+    ))
 }
 
 fn settings(settings: &IngressSettings) -> Change {

@@ -52,6 +52,11 @@ impl Balancer {
         self.state.send_replace(State::default());
     }
 
+    /// Closes the older half of the idle connections to each endpoint.
+    pub(super) fn shrink_pools(&self) {
+        self.state.borrow().endpoints.iter().for_each(|endpoint| endpoint.shrink_pools());
+    }
+
     /// Chooses the endpoint that `cookie` names, or else the less busy of the next two in turn. If
     /// all endpoints are failing, chooses the endpoint that has had the longest time to recover.
     pub(super) fn choose(&self, port: u16, cookie: Option<&str>) -> Option<Arc<Endpoint>> {

@@ -1,22 +1,17 @@
 //! HTTP basic authentication (RFC 7617) against an htpasswd file.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::HeaderValue;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
-use tokio::sync::Semaphore;
-
-use super::client_limits::Slot;
+use ring::digest::{Context, Digest, SHA256};
 
 /// Maximum bcrypt cost, which takes about a second.
 const MAX_COST: u32 = 14;
 
-/// Limits password hashing to one core.
-static HASHING: Semaphore = Semaphore::const_new(1);
-
-pub(super) struct BasicAuth(HashMap<Vec<u8>, User>);
+pub(super) struct BasicAuth(HashMap<Vec<u8>, Arc<User>>);
 
 struct User {
     hash: String,
@@ -25,42 +20,57 @@ struct User {
     verified: Mutex<Vec<u8>>,
 }
 
+/// Credentials that have yet to be checked.
+pub(super) struct Login {
+    /// An unknown name gets another user's hash, so that it takes as long as a wrong password.
+    user: Arc<User>,
+    is_known: bool,
+    password: Vec<u8>,
+    fingerprint: Digest,
+}
+
 impl BasicAuth {
     /// Parses `htpasswd`. A user without a usable bcrypt hash cannot log in.
     pub(super) fn new(htpasswd: &str) -> Self {
         let parse = |line: &str| {
             let (name, hash) = line.trim().split_once(':')?;
             let cost = hash.parse::<bcrypt::HashParts>().ok()?.get_cost();
-            let user = User { hash: hash.to_owned(), verified: Mutex::default() };
+            let user = Arc::new(User { hash: hash.to_owned(), verified: Mutex::default() });
             (cost <= MAX_COST && !name.starts_with('#')).then(|| (name.as_bytes().to_vec(), user))
         };
         Self(htpasswd.lines().filter_map(parse).collect())
     }
 
-    /// Returns whether the `Authorization` header has valid credentials.
-    pub(super) async fn accepts(&self, header: Option<&HeaderValue>, client: &Slot) -> bool {
-        let Some((name, password)) = header.and_then(credentials) else { return false };
+    /// Returns the credentials in an `Authorization` header, if there are any users.
+    pub(super) fn login(&self, header: Option<&HeaderValue>) -> Option<Login> {
+        let (name, password) = credentials(header?)?;
         let known = self.0.get(&name);
-        // An unknown user takes as long as a wrong password.
-        let Some(user) = known.or_else(|| self.0.values().next()) else { return false };
-        let fingerprint = digest(&SHA256, &[user.hash.as_bytes(), &password].concat());
-        let is_cached = || known.is_some() && *user.verified.lock() == fingerprint.as_ref();
-        if is_cached() {
-            return true;
+        let user = known.or_else(|| self.0.values().next())?.clone();
+        let mut digest = Context::new(&SHA256);
+        let is_known = known.is_some();
+        for part in [&[u8::from(is_known)][..], user.hash.as_bytes(), &name, b":", &password] {
+            digest.update(part);
         }
-        // Each client has one place in the queue, so a flood does not lock out the others.
-        let _turn = client.password_checks().lock().await;
-        if is_cached() {
-            return true;
-        }
-        let (permit, hash) = (HASHING.acquire().await, user.hash.clone());
-        let verified = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            bcrypt::verify(password, &hash)
-        });
-        let is_valid = matches!(verified.await, Ok(Ok(true))) && known.is_some();
+        Some(Login { user, is_known, password, fingerprint: digest.finish() })
+    }
+}
+
+impl Login {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.fingerprint.as_ref() == other.fingerprint.as_ref()
+    }
+
+    /// Returns whether [`Self::verify`] has accepted these credentials before.
+    pub(super) fn is_cached(&self) -> bool {
+        *self.user.verified.lock() == self.fingerprint.as_ref()
+    }
+
+    /// Returns whether the credentials are valid. Blocks for up to a second.
+    pub(super) fn verify(&self) -> bool {
+        let is_valid =
+            matches!(bcrypt::verify(&self.password, &self.user.hash), Ok(true)) && self.is_known;
         if is_valid {
-            *user.verified.lock() = fingerprint.as_ref().to_vec();
+            *self.user.verified.lock() = self.fingerprint.as_ref().to_vec();
         }
         is_valid
     }

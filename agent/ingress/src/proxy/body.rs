@@ -5,16 +5,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderValue, Response, StatusCode, Version, header};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use shoal_rpc::limit::concurrency::bytes_with_permit;
 use tokio::time::Instant;
 
 use super::activity::RequestActivity;
-use super::client_limits::Slot;
+use super::backlog::BodyBacklog;
+use super::budget::Charge;
 use super::endpoint::Lease;
+use super::headers;
 use super::rejection::Rejection;
+
+const SMALL_CHUNK_BYTES: usize = 1 << 10;
 
 /// The progress of a request body.
 #[derive(Clone, Copy)]
@@ -31,16 +35,25 @@ pub(super) enum Upload {
 pub(super) struct RequestBody {
     stream: Option<(Incoming, Arc<Mutex<Upload>>)>,
     remaining_bytes: u64,
+    backlog: Option<BodyBacklog>,
 }
 
 impl RequestBody {
-    pub(super) fn new(body: Incoming, max_bytes: Option<u64>) -> Result<Self, Rejection> {
-        let remaining_bytes = max_bytes.unwrap_or(u64::MAX);
-        if body.size_hint().lower() > remaining_bytes {
+    pub(super) fn new(body: Incoming, backlog: impl FnOnce() -> BodyBacklog) -> Self {
+        if body.is_end_stream() {
+            return Self::default();
+        }
+        let upload = Arc::new(Mutex::new(Upload::WaitingForTask(Instant::now())));
+        Self { stream: Some((body, upload)), remaining_bytes: u64::MAX, backlog: Some(backlog()) }
+    }
+
+    /// Rejects the body now if its declared length exceeds `max_bytes`, and otherwise once it does.
+    pub(super) fn limit(mut self, max_bytes: Option<u64>) -> Result<Self, Rejection> {
+        self.remaining_bytes = max_bytes.unwrap_or(u64::MAX);
+        if self.size_hint().lower() > self.remaining_bytes {
             return Err(Rejection::BodyTooLarge);
         }
-        let upload = || Arc::new(Mutex::new(Upload::WaitingForTask(Instant::now())));
-        Ok(Self { stream: (!body.is_end_stream()).then(|| (body, upload())), remaining_bytes })
+        Ok(self)
     }
 
     /// Returns the body's progress, unless the body is empty.
@@ -57,19 +70,31 @@ impl Body for RequestBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Rejection>>> {
-        let Self { stream: Some((body, upload)), remaining_bytes } = self.get_mut() else {
+        let Self { stream: Some((body, upload)), remaining_bytes, backlog: Some(backlog) } =
+            self.get_mut()
+        else {
             return Poll::Ready(None);
         };
+        if backlog.is_evicted(context) {
+            return Poll::Ready(Some(Err(Rejection::Overloaded)));
+        }
         let polled = Pin::new(body).poll_frame(context);
         let mut upload = upload.lock();
         if let (Poll::Pending, Upload::WaitingForTask(_)) = (&polled, *upload) {
             *upload = Upload::WaitingForClient(Instant::now());
         }
+        if !matches!(polled, Poll::Ready(Some(_))) {
+            backlog.drain();
+        }
         let frame = ready!(polled).map(|frame| {
-            let frame = frame.or(Err(Rejection::Malformed))?;
-            let length = frame.data_ref().map_or(0, Bytes::len) as u64;
+            let mut frame = frame.or(Err(Rejection::Malformed))?;
+            if let Some(trailers) = frame.trailers_mut() {
+                headers::rewrite_trailers(trailers);
+            }
+            let length = frame.data_ref().map_or(0, Bytes::len);
+            backlog.consume(length);
             *remaining_bytes =
-                remaining_bytes.checked_sub(length).ok_or(Rejection::BodyTooLarge)?;
+                remaining_bytes.checked_sub(length as u64).ok_or(Rejection::BodyTooLarge)?;
             Ok(frame)
         });
         *upload = match &frame {
@@ -110,15 +135,27 @@ impl Content {
 pub(super) struct ResponseBody {
     content: Content,
     activity: RequestActivity,
-    /// Every chunk shares the slot. HTTP/2 drops the body as soon as its last chunk is queued, and
-    /// the client decides how long that chunk stays in memory (CVE-2019-9511).
-    slot: Option<Arc<Slot>>,
+    /// Every chunk shares the charge. HTTP/2 drops the body as soon as its last chunk is queued,
+    /// and the client decides how long that chunk stays in memory (CVE-2019-9511).
+    charge: Arc<Charge>,
+    /// The charge for the request alone.
+    request_bytes: usize,
+    /// How many chunks the buffers between the task and the client can hold.
+    max_chunks: usize,
 }
 
 impl ResponseBody {
-    pub(super) fn new(content: Content, mut activity: RequestActivity, slot: Option<Slot>) -> Self {
+    /// Creates the body. `version` is that of the connection to the task.
+    pub(super) fn new(
+        content: Content,
+        version: Version,
+        mut activity: RequestActivity,
+        charge: Arc<Charge>,
+    ) -> Self {
         activity.set_waiting_for_task(false);
-        Self { content, activity, slot: slot.map(Arc::new) }
+        // HTTP/2 chunks are smaller, and the flow control window holds 16 of them.
+        let max_chunks = if version == Version::HTTP_2 { 24 } else { 4 };
+        Self { content, activity, request_bytes: charge.extra_bytes(), charge, max_chunks }
     }
 }
 
@@ -135,7 +172,15 @@ impl Body for ResponseBody {
             Content::Task { body, .. } => Pin::new(body).poll_frame(context),
         };
         self.activity.set_waiting_for_task(polled.is_pending());
-        polled.map_ok(|frame| frame.map_data(|data| bytes_with_permit(data, self.slot.clone())))
+        let attach_charge = |data: Bytes| {
+            // Buffers grow with the largest chunk. The minimum charge covers small chunks.
+            let bytes = self.request_bytes + data.len() * self.max_chunks;
+            if data.len() > SMALL_CHUNK_BYTES && bytes > self.charge.extra_bytes() {
+                self.charge.set_extra_bytes(bytes);
+            }
+            bytes_with_permit(data, self.charge.clone())
+        };
+        polled.map_ok(|frame| frame.map_data(attach_charge))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -157,19 +202,22 @@ impl Body for ResponseBody {
 mod tests {
     use http_body_util::BodyExt;
 
-    use super::super::client_limits::ClientLimits;
+    use tokio_util::sync::CancellationToken;
+
+    use super::super::budget::Budget;
     use super::*;
 
     #[tokio::test]
     async fn unsent_data_counts_against_the_client() {
-        let client = Arc::new(ClientLimits::default()).admit([192, 0, 2, 1].into(), false).unwrap();
-        let mut slots: Vec<_> = std::iter::from_fn(|| client.for_request()).collect();
-        let activity = RequestActivity::start(Arc::default());
-        let mut body = ResponseBody::new(Content::Text(Some("text".into())), activity, slots.pop());
+        let account = Budget::new(10).open([192, 0, 2, 1].into(), false, CancellationToken::new());
+        let charge = Arc::new(account.charge(0));
+        let (held, activity) = (Arc::downgrade(&charge), RequestActivity::start(Arc::default()));
+        let content = Content::Text(Some(vec![0; 10_000].into()));
+        let mut body = ResponseBody::new(content, Version::HTTP_11, activity, charge);
         let unsent = body.frame().await;
         drop(body);
-        assert!(client.for_request().is_none());
+        assert!(held.upgrade().unwrap().extra_bytes() >= 10_000);
         drop(unsent);
-        assert!(client.for_request().is_some());
+        assert!(held.upgrade().is_none());
     }
 }

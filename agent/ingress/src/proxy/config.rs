@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::ClusterAddresses;
+
 /// The protocol of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scheme {
@@ -21,6 +23,8 @@ pub enum Scheme {
 pub enum Change {
     /// Replaces the settings.
     Settings(Settings),
+    /// Replaces the addresses that wider ranges of permitted clients and trusted proxies exclude.
+    ClusterAddresses(ClusterAddresses),
     /// Replaces all routes of a host.
     Routes {
         /// The host.

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread::ThreadId;
 use std::time::Duration;
 
@@ -30,6 +30,29 @@ const MAX_IDLE_CONNECTIONS: usize = 256;
 /// HTTP/2 flow control window. It limits what is buffered for a client that stops reading.
 const WINDOW_BYTES: u32 = 256 << 10;
 
+/// Number of idle connections in all pools.
+static IDLE_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+
+pub(super) fn idle_connections() -> usize {
+    IDLE_CONNECTIONS.load(Relaxed)
+}
+
+/// The time of a connection's last use. Counts the connection as idle until it is dropped.
+struct IdleSince(Instant);
+
+impl IdleSince {
+    fn now() -> Self {
+        IDLE_CONNECTIONS.fetch_add(1, Relaxed);
+        Self(Instant::now())
+    }
+}
+
+impl Drop for IdleSince {
+    fn drop(&mut self) {
+        IDLE_CONNECTIONS.fetch_sub(1, Relaxed);
+    }
+}
+
 pub(super) struct Endpoint {
     pub(super) address: IpAddr,
     /// The value of the sticky cookie, which is the same on all nodes.
@@ -44,7 +67,7 @@ pub(super) struct Endpoint {
 struct Pool {
     key: (ThreadId, u16),
     /// Connections with the time of their last use, oldest first.
-    idle: Vec<(Sender, Instant)>,
+    idle: Vec<(Sender, IdleSince)>,
     outage: Option<Outage>,
 }
 
@@ -80,6 +103,13 @@ impl Endpoint {
         self.pools.lock().clear();
     }
 
+    /// Closes the older half of the idle connections.
+    pub(super) fn shrink_pools(&self) {
+        for pool in self.pools.lock().iter_mut() {
+            pool.idle.drain(..pool.idle.len().div_ceil(2));
+        }
+    }
+
     pub(super) fn outage(&self, port: u16) -> Option<Outage> {
         self.with_pool(port, |pool| pool.outage)
     }
@@ -107,7 +137,7 @@ impl Endpoint {
                 Sender::Http2(sender) => is_http2 && sender.is_ready(),
             })?;
             let (sender, since) = pool.idle.remove(index);
-            (since.elapsed() < max_idle).then_some(sender)
+            (since.0.elapsed() < max_idle).then_some(sender)
         })?;
         Some(Lease { endpoint: self.clone(), port, sender: Some(sender) })
     }
@@ -187,7 +217,7 @@ impl Drop for Lease {
             if pool.idle.len() == MAX_IDLE_CONNECTIONS {
                 pool.idle.remove(0);
             }
-            pool.idle.push((sender, Instant::now()));
+            pool.idle.push((sender, IdleSince::now()));
         });
     }
 }

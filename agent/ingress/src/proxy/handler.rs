@@ -1,5 +1,6 @@
 //! Handles one request: routing, access checks, redirects and the exchange with a task.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -13,26 +14,33 @@ use serde_json::{Value, json};
 
 use super::Redirect;
 use super::activity::RequestActivity;
+use super::backlog::BodyBacklog;
 use super::balancer::Balancer;
 use super::body::{Content, RequestBody, ResponseBody};
-use super::endpoint::Lease;
+use super::budget::Charge;
+use super::endpoint::{self, Lease};
 use super::forward::Destination;
 use super::headers::{self, Origin};
-use super::listener::Connection;
+use super::listener::{Connection, MAX_BUFFER_BYTES, until_evicted};
 use super::rejection::Rejection;
 use super::route_table::ActiveRoute;
 
 const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 /// Maximum number of characters of a path or user agent in the access log.
 const MAX_LOGGED_CHARS: usize = 512;
+/// Memory of the entries for one header in a request and its copy.
+const HEADER_ENTRY_BYTES: usize = 256;
 
 type Outcome = Result<Response<Content>, Rejection>;
 
 /// A routed request's snapshot of the configuration.
 struct Exchange<'a> {
     connection: &'a Connection,
+    charge: &'a Arc<Charge>,
     authority: Authority,
     origin: Origin,
+    /// Whether the route admits the client's address.
+    is_allowed: bool,
     route: Arc<ActiveRoute>,
     balancer: Option<Arc<Balancer>>,
     /// The HTTP and HTTPS ports.
@@ -40,19 +48,50 @@ struct Exchange<'a> {
     is_logged: bool,
 }
 
-pub(super) async fn handle(
-    connection: &Connection,
+/// Charges a request, and returns the future of its response. The charge is not left to the future,
+/// because other connections would be read before its first poll.
+pub(super) fn handle(
+    connection: Arc<Connection>,
     request: Request<Incoming>,
-) -> Response<ResponseBody> {
+) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> {
+    let charge = Arc::new(connection.account_for(&request).charge(estimate_bytes(&request)));
+    let is_http2 = request.version() == Version::HTTP_2;
+    let backlog = || BodyBacklog::new(&connection, charge.clone(), is_http2);
+    let request = request.map(|body| RequestBody::new(body, backlog));
+    let position = if connection.is_proxy { 0 } else { connection.pacing.arrive() };
+    answer(connection, request, charge, position)
+}
+
+/// Estimates the memory of a request. Its headers exist as received, as a copy for retries, and
+/// encoded for the task.
+fn estimate_bytes(request: &Request<Incoming>) -> usize {
+    let headers = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    let uri = request.uri();
+    let target = uri.path_and_query().map_or(0, |path| path.as_str().len())
+        + uri.authority().map_or(0, |authority| authority.as_str().len())
+        + request.method().as_str().len();
+    let body = request.body().size_hint().upper().unwrap_or(u64::MAX).min(MAX_BUFFER_BYTES as u64);
+    3 * (target + headers.sum::<usize>())
+        + HEADER_ENTRY_BYTES * request.headers().len()
+        + body as usize
+}
+
+async fn answer(
+    connection: Arc<Connection>,
+    request: Request<RequestBody>,
+    charge: Arc<Charge>,
+    position: usize,
+) -> Result<Response<ResponseBody>, Infallible> {
     let activity = RequestActivity::start(connection.activity.clone());
     let (version, is_head) = (request.version(), request.method() == Method::HEAD);
-    let slot = connection.slot.for_request();
-    let outcome = match slot {
-        Some(_) => route(connection, request).await,
-        None => Err(Rejection::Overloaded),
+    connection.pacing.wait(position).await;
+    let outcome = match charge.account.is_evicted() {
+        false => route(&connection, request, &charge).await,
+        true => Err(Rejection::Overloaded),
     };
+    connection.backlog.settle();
     let mut response = outcome.unwrap_or_else(Rejection::into_response);
-    *response.version_mut() = version;
+    let task_version = std::mem::replace(response.version_mut(), version);
     if let (true, Content::Text(text)) = (is_head, response.body_mut()) {
         *text = None;
     }
@@ -62,10 +101,14 @@ pub(super) async fn handle(
             .entry(header::CONNECTION)
             .or_insert(HeaderValue::from_static("close"));
     }
-    response.map(|content| ResponseBody::new(content, activity, slot))
+    Ok(response.map(|content| ResponseBody::new(content, task_version, activity, charge)))
 }
 
-async fn route(connection: &Connection, request: Request<Incoming>) -> Outcome {
+async fn route(
+    connection: &Connection,
+    request: Request<RequestBody>,
+    charge: &Arc<Charge>,
+) -> Outcome {
     let started = Instant::now();
     let (mut head, body) = request.into_parts();
     let authority = headers::validate(&mut head)?;
@@ -76,10 +119,16 @@ async fn route(connection: &Connection, request: Request<Incoming>) -> Outcome {
             return Ok(Content::text(StatusCode::OK, answer.clone()));
         }
         let route = state.routes.find(authority.host(), head.uri.path())?.clone();
+        if endpoint::idle_connections() > connection.shared.max_idle_connections {
+            state.services.values().for_each(|balancer| balancer.shrink_pools());
+        }
+        let (origin, allow) = (Origin::of(connection, &head.headers, &state), &route.config.allow);
         Exchange {
             connection,
+            charge,
             authority,
-            origin: Origin::of(connection, &head.headers, &state.settings.trusted_proxies),
+            origin,
+            is_allowed: allow.is_empty() || state.cluster_addresses.matches(allow, origin.address),
             balancer: state.services.get(&route.config.service).cloned(),
             ports: [state.settings.http_port, state.settings.https_port],
             is_logged: state.settings.access_log || route.config.access_log,
@@ -92,9 +141,9 @@ async fn route(connection: &Connection, request: Request<Incoming>) -> Outcome {
 }
 
 impl Exchange<'_> {
-    async fn respond(&self, head: Parts, body: Incoming) -> Outcome {
+    async fn respond(&self, head: Parts, body: RequestBody) -> Outcome {
         let config = &self.route.config;
-        if !config.allow.is_empty() && !headers::contains(&config.allow, self.origin.address) {
+        if !self.is_allowed {
             return Err(Rejection::AddressDenied);
         }
         if config.tls && !self.origin.is_https {
@@ -107,14 +156,14 @@ impl Exchange<'_> {
             return redirect(StatusCode::PERMANENT_REDIRECT, &location);
         }
         if let Some(users) = &self.route.basic_auth {
-            let credentials = head.headers.get(header::AUTHORIZATION);
-            if !Box::pin(users.accepts(credentials, &self.connection.slot)).await {
-                return Err(Rejection::Unauthenticated);
-            }
+            let login = users.login(head.headers.get(header::AUTHORIZATION));
+            let login = login.ok_or(Rejection::Unauthenticated)?;
+            Box::pin(self.connection.shared.password_checks.verify(self.origin.address, login))
+                .await?;
         }
         match &config.redirect {
             Some(target) => self.redirect_to(target, &head.uri),
-            None => self.forward(head, RequestBody::new(body, config.max_body)?).await,
+            None => self.forward(head, body.limit(config.max_body)?).await,
         }
     }
 
@@ -221,10 +270,11 @@ impl Exchange<'_> {
     }
 
     fn spawn_tunnel(&self, client: OnUpgrade, task: OnUpgrade, lease: Lease) {
-        let slot = self.connection.slot.clone();
-        self.connection.shared.connections.spawn(async move {
-            let _in_use = (lease, slot);
+        let (charge, backlog) = (self.charge.clone(), self.connection.backlog.clone());
+        let tunnel = async move {
+            let _in_use = (lease, charge);
             if let Ok((client, task)) = tokio::try_join!(client, task) {
+                backlog.start_tunnel();
                 // Either side sees an error as a closed connection.
                 let _ = tokio::io::copy_bidirectional(
                     &mut TokioIo::new(client),
@@ -232,7 +282,9 @@ impl Exchange<'_> {
                 )
                 .await;
             }
-        });
+        };
+        let eviction = self.connection.account.eviction.clone();
+        self.connection.shared.connections.spawn(until_evicted(eviction, tunnel));
     }
 
     /// Starts an access log entry. It omits the query, which often contains credentials.

@@ -5,12 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
-use ipnet::IpNet;
 use shoal_proto::spec::route::is_hop_by_hop;
 
-use super::Scheme;
 use super::listener::Connection;
 use super::rejection::Rejection;
+use super::{Scheme, State};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -18,9 +17,28 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 pub(super) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-pub(super) fn contains(networks: &[IpNet], address: IpAddr) -> bool {
-    networks.iter().any(|network| network.contains(&address))
-}
+/// Endings of the headers in which proxies and CDNs pass on the client's address, such as
+/// `True-Client-IP`, `CF-Connecting-IP` and `X-Original-Forwarded-For`.
+const ADDRESS_SUFFIXES: [&str; 18] = [
+    "client-ip",
+    "clientip",
+    "client-address",
+    "connecting-ip",
+    "connecting-ipv6",
+    "external-address",
+    "forwarded",
+    "forwarded-for",
+    "original-for",
+    "originating-ip",
+    "pseudo-ipv4",
+    "real-ip",
+    "remote-addr",
+    "remote-ip",
+    "socketip",
+    "source-ip",
+    "user-ip",
+    "viewer-address",
+];
 
 /// Rejects requests that two servers could interpret differently. Returns the request's authority,
 /// and makes sure that the `Host` header has it.
@@ -69,8 +87,8 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub(super) fn of(connection: &Connection, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
-        let is_proxied = contains(trusted, connection.peer);
+    pub(super) fn of(connection: &Connection, headers: &HeaderMap, state: &State) -> Self {
+        let is_proxied = state.is_trusted_proxy(connection.peer);
         let mut origin = Self {
             address: connection.peer,
             is_https: connection.scheme == Scheme::Https,
@@ -83,7 +101,7 @@ impl Origin {
         for hop in list(headers, FORWARDED_FOR).rev() {
             let address = hop.parse().or_else(|_| hop.parse().map(|peer: SocketAddr| peer.ip()));
             origin.address = address.unwrap_or(IpAddr::from([0; 4])).to_canonical();
-            if !contains(trusted, origin.address) {
+            if !state.is_trusted_proxy(origin.address) {
                 break;
             }
         }
@@ -119,7 +137,23 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, is_unwanted: impl Fn(&s
 /// Returns whether a header makes claims about the original request.
 fn describes_origin(name: &str) -> bool {
     name.starts_with("x-forwarded-")
-        || matches!(name, "forwarded" | "x-real-ip" | "x-original-url" | "x-rewrite-url")
+        || matches!(name, "x-original-url" | "x-rewrite-url")
+        || ADDRESS_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+}
+
+/// Returns whether a header is another spelling of one that [`describes_origin`]. CGI-style servers
+/// map all punctuation to the same character.
+fn imitates_origin(name: &str) -> bool {
+    let is_unusual = |letter: char| letter != '-' && !letter.is_ascii_alphanumeric();
+    name.contains(is_unusual) && describes_origin(&name.replace(is_unusual, "-"))
+}
+
+/// Removes claims about the original request from trailers, which some servers merge with the
+/// headers. Proxies never put them there, so they come from the client even behind a trusted proxy.
+pub(super) fn rewrite_trailers(trailers: &mut HeaderMap) {
+    remove_hop_by_hop(trailers, |name| {
+        name == "proxy" || describes_origin(name) || imitates_origin(name)
+    });
 }
 
 /// Returns the protocol to which the client wants to switch. Switching to another HTTP version is
@@ -146,9 +180,9 @@ pub(super) fn rewrite_request(
 ) -> Result<(), Rejection> {
     let accepts_trailers = list(headers, header::TE).any(|coding| coding == "trailers");
     remove_hop_by_hop(headers, |name| {
-        // CGI-style servers map "_" and "-" to the same variable, and "Proxy" to HTTP_PROXY.
+        // CGI-style servers map "Proxy" to HTTP_PROXY.
         matches!(name, "expect" | "proxy")
-            || (name.contains(['_', '.']) && describes_origin(&name.replace(['_', '.'], "-")))
+            || imitates_origin(name)
             || (!origin.is_proxied && describes_origin(name))
     });
     headers.reserve(4);

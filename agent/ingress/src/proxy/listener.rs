@@ -1,28 +1,36 @@
 //! Accepts client connections and runs HTTP on them.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::HeaderValue;
+use http::{HeaderValue, Request, Version};
+use hyper::body::Incoming;
+use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use super::activity::Activity;
-use super::client_limits::Slot;
-use super::{Scheme, Shared, handler, headers};
+use super::backlog::{Backlog, MeteredStream};
+use super::budget::Account;
+use super::headers::Origin;
+use super::pacing::Pacing;
+use super::{Scheme, Shared, handler};
 
 /// Maximum size of a message's headers, and of each read or write buffer.
 pub(super) const MAX_BUFFER_BYTES: usize = 64 << 10;
 /// HTTP/2 flow control window of a client connection. It limits buffered request bodies.
-const WINDOW_BYTES: u32 = 1 << 20;
+pub(super) const WINDOW_BYTES: u32 = 1 << 20;
 const MAX_STREAMS: u32 = 128;
+/// Maximum unsent data in a client's socket, which could otherwise be megabytes.
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Detecting a lost node takes two intervals. That must be less than the default response timeout,
@@ -38,8 +46,57 @@ pub(super) struct Connection {
     pub(super) scheme: Scheme,
     pub(super) peer: IpAddr,
     pub(super) peer_header: HeaderValue,
-    pub(super) slot: Slot,
+    /// Whether the peer was a trusted proxy when it connected.
+    pub(super) is_proxy: bool,
+    pub(super) account: Arc<Account>,
+    pub(super) backlog: Arc<Backlog>,
     pub(super) activity: Arc<Activity>,
+    pub(super) pacing: Pacing,
+    /// Passes the eviction of a trusted proxy's newest HTTP/2 request to [`StreamExecutor`].
+    stream_eviction: Mutex<Option<CancellationToken>>,
+}
+
+impl Connection {
+    /// Returns the account to charge for a new request. A request from a trusted proxy gets its own
+    /// account under the forwarded address, so that its eviction spares the proxy's other requests.
+    pub(super) fn account_for(&self, request: &Request<Incoming>) -> Arc<Account> {
+        if !self.is_proxy {
+            return self.account.clone();
+        }
+        let origin = Origin::of(self, request.headers(), &self.shared.state.read());
+        let eviction = match request.version() {
+            Version::HTTP_2 => self.stream_eviction.lock().insert(CancellationToken::new()).clone(),
+            // An HTTP/1 connection carries no other request.
+            _ => self.account.eviction.clone(),
+        };
+        self.shared.budget.open(origin.address, false, eviction)
+    }
+}
+
+/// Spawns the task of each HTTP/2 stream, which hyper requests right after it calls the service.
+/// Only dropping that task resets a stream whose client has stopped reading.
+#[derive(Clone)]
+struct StreamExecutor(Arc<Connection>);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        match self.0.is_proxy.then(|| self.0.stream_eviction.lock().take()).flatten() {
+            Some(eviction) => tokio::spawn(until_evicted(eviction, stream)),
+            None => tokio::spawn(stream),
+        };
+    }
+}
+
+/// Runs `work` until it finishes or `eviction` is canceled.
+pub(super) fn until_evicted(
+    eviction: CancellationToken,
+    work: impl Future<Output = ()>,
+) -> impl Future<Output = ()> {
+    // Boxed, because the block would otherwise have space for two copies.
+    let work = Box::pin(work);
+    async move {
+        eviction.run_until_cancelled(work).await;
+    }
 }
 
 pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: Scheme) {
@@ -49,18 +106,29 @@ pub(super) async fn accept(shared: &Arc<Shared>, listener: TcpListener, scheme: 
             continue;
         };
         let peer = peer.ip().to_canonical();
-        let is_trusted = headers::contains(&shared.state.read().settings.trusted_proxies, peer);
-        let Some(slot) = shared.limits.admit(peer, is_trusted) else { continue };
         let Ok(peer_header) = peer.to_string().try_into() else { continue };
+        let unsent = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
+        if unsent.and_then(|()| configure_socket(&stream)).is_err() {
+            continue;
+        }
+        let is_proxy = shared.state.read().is_trusted_proxy(peer);
+        let (eviction, backlog) = (CancellationToken::new(), Arc::<Backlog>::default());
+        let account = shared.budget.open(peer, is_proxy, eviction.clone());
+        let stream =
+            MeteredStream::new(stream, backlog.clone(), account.clone().charge(0), is_proxy);
         let connection = Connection {
             shared: shared.clone(),
             scheme,
             peer,
             peer_header,
-            slot,
+            is_proxy,
+            account,
+            backlog,
             activity: Arc::default(),
+            pacing: Pacing::default(),
+            stream_eviction: Mutex::default(),
         };
-        shared.connections.spawn(serve(Arc::new(connection), stream));
+        shared.connections.spawn(until_evicted(eviction, serve(Arc::new(connection), stream)));
         // Give the other threads a chance to take the next connection.
         tokio::task::yield_now().await;
     }
@@ -74,10 +142,7 @@ pub(super) fn configure_socket(stream: &TcpStream) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-async fn serve(connection: Arc<Connection>, stream: TcpStream) {
-    if configure_socket(&stream).is_err() {
-        return;
-    }
+async fn serve(connection: Arc<Connection>, stream: MeteredStream) {
     if connection.scheme == Scheme::Http {
         return serve_http(&connection, stream).await;
     }
@@ -94,7 +159,7 @@ async fn serve_http(
     connection: &Arc<Connection>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(StreamExecutor(connection.clone()));
     builder.http1().max_buf_size(MAX_BUFFER_BYTES).title_case_headers(true);
     // The h2 crate's defaults end connections that flood the server with resets or empty frames.
     builder
@@ -105,10 +170,7 @@ async fn serve_http(
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(WINDOW_BYTES / 2);
     let owned = connection.clone();
-    let service = service_fn(move |request| {
-        let connection = owned.clone();
-        async move { Ok::<_, Infallible>(handler::handle(&connection, request).await) }
-    });
+    let service = service_fn(move |request| handler::handle(owned.clone(), request));
     let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let shutdown = connection.shared.shutdown.child_token();
     let shutdown = async {

@@ -21,6 +21,8 @@ pub(super) enum Rejection {
     UploadTimeout,
     #[error("The request body is too large.")]
     BodyTooLarge,
+    #[error("Too many login attempts. Try again later.")]
+    TooManyLogins,
     #[error("Too many requests are in progress. Try again later.")]
     Overloaded,
     #[error("The service does not accept connections.")]
@@ -42,6 +44,7 @@ impl Rejection {
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::UploadTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::BodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::TooManyLogins => StatusCode::TOO_MANY_REQUESTS,
             Self::ConnectFailed | Self::BadResponse => StatusCode::BAD_GATEWAY,
             Self::NoTasks | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseTimeout => StatusCode::GATEWAY_TIMEOUT,
@@ -54,6 +57,7 @@ impl Rejection {
             Self::Unauthenticated => {
                 set(header::WWW_AUTHENTICATE, r#"Basic realm="Restricted", charset="UTF-8""#)
             }
+            Self::TooManyLogins => set(header::RETRY_AFTER, "6"),
             // The start of the next request on this connection is uncertain.
             Self::Malformed => set(header::CONNECTION, "close"),
             _ => None,

@@ -14,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 use super::*;
 
@@ -21,6 +22,12 @@ const FIRST: &str = "127.0.0.1";
 const SECOND: &str = "127.0.0.2";
 /// An address on which no task listens.
 const DEAD: &str = "127.0.0.3";
+
+/// Leaves room for 96 connections and requests.
+const MAX_FILES: usize = 128;
+
+/// Notified when the body of a request for /early ends.
+static UPLOAD_ENDED: Notify = Notify::const_new();
 
 struct Fixture {
     proxy: Proxy,
@@ -38,6 +45,14 @@ async fn task(
     match request.uri().path() {
         "/crash" => return Err(std::io::ErrorKind::Other.into()),
         "/hang" => std::future::pending().await,
+        "/large" => return Ok(Response::new(text("x".repeat(100_000)))),
+        "/early" => {
+            tokio::spawn(async move {
+                let _ = request.into_body().collect().await;
+                UPLOAD_ENDED.notify_one();
+            });
+            return Ok(Response::new(text(String::new())));
+        }
         "/stream" => return Ok(Response::new(request.into_body().boxed())),
         "/socket" => {
             tokio::spawn(async move {
@@ -51,9 +66,10 @@ async fn task(
         _ => {}
     }
     let (head, body) = request.into_parts();
-    let body = body.collect().await.map_err(std::io::Error::other)?.to_bytes();
+    let body = body.collect().await.map_err(std::io::Error::other)?;
+    let (trailers, body) = (body.trailers().cloned(), body.to_bytes());
     Ok(Response::new(text(format!(
-        "task={name} {:?} {} {:?} {body:?}",
+        "task={name} {:?} {} {:?} {body:?} {trailers:?}",
         head.version, head.uri, head.headers
     ))))
 }
@@ -86,7 +102,7 @@ impl Fixture {
                 }
             });
         }
-        let proxy = Proxy::new(Box::new(drop)).unwrap();
+        let proxy = Proxy::new(Box::new(drop), MAX_FILES).unwrap();
         let routes: Vec<_> = routes.into_iter().map(|route| Route { port, ..route }).collect();
         for host in ["a.test", "*.wild.test"] {
             proxy.apply(Change::Routes { host: host.to_owned(), routes: routes.clone() }).unwrap();
@@ -101,6 +117,13 @@ impl Fixture {
     fn set_tasks(&self, addresses: &[&str]) {
         let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
         self.proxy.apply(Change::Endpoints { service: "web".to_owned(), addresses }).unwrap();
+    }
+
+    fn trust(&self, range: &str) {
+        let trusted_proxies = vec![range.parse().unwrap()];
+        self.proxy
+            .apply(Change::Settings(Settings { trusted_proxies, ..Settings::default() }))
+            .unwrap();
     }
 
     /// Opens a connection and sends `text`, with CRLF for each newline.
@@ -241,13 +264,93 @@ async fn forwarding_headers_are_accepted_only_from_trusted_proxies() {
     );
     has(&proxy.request("GET /lan", forged).await, " 403 ");
 
-    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
-    proxy
-        .proxy
-        .apply(Change::Settings(Settings { trusted_proxies, ..Settings::default() }))
-        .unwrap();
+    proxy.trust("127.0.0.0/8");
+    has(&proxy.request("GET /lan", forged).await, " 403 ");
+    proxy.trust("127.0.0.1/32");
     has(&proxy.request("GET /lan", forged).await, r#""192.0.2.1, 127.0.0.1""#);
     has(&proxy.request("GET /lan", "X-Forwarded-For: 192.0.2.1, 198.51.100.1\n\n").await, " 403 ");
+}
+
+#[tokio::test]
+async fn client_address_headers_and_trailers_are_removed() {
+    let proxy = Fixture::start([route("/")]).await;
+    let names = [
+        "True-Client-IP",
+        "X-Client-IP",
+        "x_client_ip",
+        "True.Client~IP",
+        "CF-Connecting-IP",
+        "X-Cluster-Client-IP",
+        "Forwarded-For",
+        "X-Forwarded",
+        "X-Forwarded-For",
+        "X-Real-IP",
+    ];
+    let forged = names.map(|name| format!("{name}: 192.0.2.1\n")).concat();
+    let rest = |headers: &str| {
+        let declared = names.join(", ");
+        let body = format!("1\na\n0\n{forged}Sum: 7\n\n");
+        format!("{headers}Transfer-Encoding: chunked\nTrailer: {declared}, Sum\n\n{body}")
+    };
+    let response = proxy.request("POST /", &rest(&forged)).await;
+    assert!(response.contains(" 200 ") && !response.contains("192.0.2.1"), "{response}");
+    proxy.trust("127.0.0.1/32");
+    let response = proxy.request("POST /", &rest("True-Client-IP: 192.0.2.2\n")).await;
+    has(&response, r#""true-client-ip": "192.0.2.2""#);
+    has(&response, r#"Some({"sum": "7"})"#);
+}
+
+#[tokio::test]
+async fn tunnels_of_a_forwarded_client_displace_only_each_other() {
+    let proxy = Fixture::start([route("/")]).await;
+    proxy.trust("127.0.0.1/32");
+    let mut sockets = Vec::new();
+    for host in [1].into_iter().chain([2; 100]) {
+        let upgrade = "GET /socket HTTP/1.1\nHost: a.test\nConnection: Upgrade\nUpgrade: websocket";
+        let mut socket =
+            proxy.open(&format!("{upgrade}\nX-Forwarded-For: 192.0.2.{host}\n\n")).await;
+        read_until(&mut socket, "\r\n\r\n").await;
+        sockets.push(socket);
+    }
+    assert!(sockets[1].read_u8().await.is_err());
+    sockets[0].write_all(b"ping").await.unwrap();
+    read_until(&mut sockets[0], "ping").await;
+}
+
+#[tokio::test]
+async fn slow_reader_behind_a_proxy_loses_its_streams_but_not_the_connection() {
+    let proxy = Fixture::start([route("/")]).await;
+    proxy.trust("127.0.0.1/32");
+    let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(1024);
+    let (mut sender, connection) =
+        builder.handshake(TokioIo::new(proxy.open("").await)).await.unwrap();
+    tokio::spawn(connection);
+    let mut unread = Vec::new();
+    for host in [1].into_iter().chain([2; 100]) {
+        let request = Request::get("http://a.test/large")
+            .header("x-forwarded-for", format!("192.0.2.{host}"));
+        let response = sender.send_request(request.body(Full::<Bytes>::default()).unwrap());
+        unread.push(response.await.unwrap().into_body());
+    }
+    assert!(unread.remove(1).collect().await.is_err());
+    assert_eq!(unread.remove(0).collect().await.unwrap().to_bytes().len(), 100_000);
+}
+
+#[tokio::test]
+async fn uploads_that_outlast_their_responses_are_evicted() {
+    let proxy = Fixture::start([route("/")]).await;
+    proxy.trust("127.0.0.1/32");
+    let stream = TokioIo::new(proxy.open("").await);
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    for _ in 0..100 {
+        let endless = Full::<Bytes>::from("start").with_trailers(std::future::pending());
+        let request = Request::post("http://a.test/early").body(endless).unwrap();
+        assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
+    }
+    tokio::time::timeout(Duration::from_secs(60), UPLOAD_ENDED.notified()).await.unwrap();
 }
 
 #[tokio::test]

@@ -135,9 +135,12 @@ pub(crate) fn invalid_peer_addresses(
     Ok(addresses.filter(is_invalid).collect())
 }
 
-/// Returns the host's non-loopback addresses.
-pub(crate) fn host_addresses() -> Result<BTreeSet<IpAddr>, NetworkError> {
-    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
+/// Returns the non-loopback addresses of the interfaces whose names match the predicate.
+pub(crate) fn host_addresses(
+    is_included: impl Fn(&str) -> bool,
+) -> Result<BTreeSet<IpAddr>, NetworkError> {
+    let mut all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
+    all.retain(|one| is_included(&one.interface_name));
     let ip = |known: SockaddrStorage| {
         let v4 = known.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
         v4.or_else(|| Some(known.as_sockaddr_in6()?.ip().into()))

@@ -100,7 +100,7 @@ impl Network {
     }
 
     /// Returns the node's addresses on this network with their prefix lengths. It has none on a LAN.
-    pub(crate) fn gateways(&self) -> impl Iterator<Item = IpNet> + use<> {
+    pub fn gateways(&self) -> impl Iterator<Item = IpNet> + use<> {
         let v4 = IpNet::new(self.gateway.into(), self.subnet.prefix_len()).ok();
         let both = [v4, self.ipv6_net_for(self.gateway).map(IpNet::V6)];
         self.lan.is_none().then_some(both).into_iter().flatten().flatten()

@@ -500,7 +500,14 @@ fn is_down(node: &Node) -> bool {
 fn peer(store: &Store, node: &Node) -> Peer {
     let encryption = crate::encryption::peer(store, node);
     let address = node.status.address.clone();
-    Peer { node_id: node.id.to_string(), address, heartbeat_expired: is_down(node), encryption }
+    let host_addresses = node.status.host_addresses.clone();
+    Peer {
+        node_id: node.id.to_string(),
+        address,
+        host_addresses,
+        heartbeat_expired: is_down(node),
+        encryption,
+    }
 }
 
 /// Returns whether the task is assigned to a node and still holds its addresses.

@@ -1,6 +1,7 @@
 //! Node status transitions in the store. Only changes between ready and down are persisted;
 //! heartbeats are tracked in the leader's memory ([`crate::dispatch::liveness`]).
 
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{system_time, timestamp};
@@ -26,6 +27,8 @@ const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of port conflicts stored per node.
 const MAX_PORT_CONFLICTS: usize = 256;
+/// Maximum number of host addresses stored per node and address family.
+const MAX_HOST_ADDRESSES: usize = 128;
 
 /// The information that an agent sends when it opens a session.
 #[derive(Debug, Clone, Default)]
@@ -123,6 +126,12 @@ pub fn with_inventory(
             .collect(),
         overlay_port: warnings.overlay_port,
     });
+    let addresses = |is_ipv6| {
+        let all = inventory.host_addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());
+        all.filter(move |address| address.is_ipv6() == is_ipv6).take(MAX_HOST_ADDRESSES)
+    };
+    new.status.host_addresses =
+        addresses(false).chain(addresses(true)).map(|address| address.to_string()).collect();
     if let Some(report) = &inventory.encryption {
         new.status.encryption = crate::encryption::sanitize(store, node, report);
     }
@@ -282,6 +291,7 @@ mod tests {
             volumes: [("data".to_owned(), Default::default())].into(),
             unschedulable_reason: Some(shoal_proto::v1::NodeCondition::DiskFull.with_message("0")),
             port_conflicts: vec![taken; 1000],
+            host_addresses: (0..1000).map(|host| format!("192.0.2.{host}")).collect(),
             ..Inventory::default()
         };
         let new = with_inventory(&Store::default(), &node(1), &inventory).unwrap().unwrap();
@@ -289,6 +299,7 @@ mod tests {
             (&new.description.volumes, &new.status.unschedulable_reason),
             (&inventory.volumes, &inventory.unschedulable_reason)
         );
+        assert_eq!(new.status.host_addresses.len(), MAX_HOST_ADDRESSES);
         let kept = &new.status.port_conflicts;
         assert_eq!((kept.len(), kept[0].holder.len()), (MAX_PORT_CONFLICTS, MAX_NAME_LEN));
         assert!(

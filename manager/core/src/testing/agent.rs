@@ -113,6 +113,7 @@ impl Agent {
                 .map(|node| v1::Peer {
                     node_id: node.id.to_string(),
                     address: node.status.address.clone(),
+                    host_addresses: node.status.host_addresses.clone(),
                     heartbeat_expired: node.status.state() == NodeState::Down,
                     encryption: crate::encryption::peer(store, node),
                 })

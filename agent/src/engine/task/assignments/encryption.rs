@@ -85,7 +85,7 @@ mod tests {
             let address_since = Some(Timestamp { seconds, nanos: 0 });
             let encryption = Some(PeerEncryption { address_since, ..PeerEncryption::default() });
             let (node_id, address) = (id.to_owned(), address.to_owned());
-            let peer = Peer { node_id, address, heartbeat_expired, encryption };
+            let peer = Peer { node_id, address, heartbeat_expired, encryption, ..Peer::default() };
             assigned.peers.insert(id.to_owned(), peer);
         }
         let nodes = assigned.node_addresses("own", |_| Some(Ipv4Addr::new(192, 0, 2, 1)));

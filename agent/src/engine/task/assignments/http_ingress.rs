@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
+use shoal_network::Network;
 use shoal_proto::v1::{
-    Endpoint, HttpRoute, ProxyEndpoints, ProxyRoutes, ProxyUpdate, ServiceFrontend,
+    Endpoint, HttpRoute, ProxyClusterAddresses, ProxyEndpoints, ProxyRoutes, ProxyUpdate,
+    ServiceFrontend,
 };
 
 use super::Assigned;
-use super::desired_network::{address, is_ready};
+use super::desired_network::{address, is_ready, network};
 
 impl Assigned {
     /// Returns whether any service has a route.
@@ -17,8 +19,13 @@ impl Assigned {
     }
 
     /// Returns the proxy's configuration, or `None` if there are no routes or no manager has sent
-    /// the certificates since the agent started.
-    pub(crate) fn ingress_config(&self) -> Option<ProxyUpdate> {
+    /// the certificates since the agent started. `local` is the node-local network, and `find`
+    /// resolves an advertised address.
+    pub(crate) fn ingress_config(
+        &self,
+        local: &Network,
+        find: impl Fn(&str) -> Option<Ipv4Addr>,
+    ) -> Option<ProxyUpdate> {
         let settings = self.ingress.clone().filter(|_| self.has_routes())?;
         let routed = self.frontends.values().filter(|service| !service.routes.is_empty());
         let routes = routed.map(|ServiceFrontend { name, routes, password_files, .. }| {
@@ -31,7 +38,15 @@ impl Assigned {
         }
         let certificates =
             self.certificates.values().map(|one| (one.host.clone(), (**one).clone()));
+        let nodes = self.peers.values().flat_map(|peer| {
+            let advertised = find(&peer.address).map(|address| address.to_string());
+            peer.host_addresses.iter().cloned().chain(advertised)
+        });
+        let networks = self.networks.values().filter_map(network);
+        let gateways = networks.flat_map(|network| network.gateways()).chain(local.gateways());
+        let gateways = gateways.map(|gateway| gateway.to_string()).collect();
         Some(ProxyUpdate {
+            cluster_addresses: Some(ProxyClusterAddresses { nodes: nodes.collect(), gateways }),
             full: true,
             settings: Some(settings),
             routes: routes.collect(),

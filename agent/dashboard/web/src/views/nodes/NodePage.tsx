@@ -71,6 +71,7 @@ function NodeProperties({ node }: { node: Node }) {
       <Property name="Address">{node.status?.address}</Property>
       <Property name="Resources">{formatResources(description?.resources)}</Property>
       <Property name="Reserved by tasks">{formatResources(node.reserved)}</Property>
+      <Property name="Host addresses">{node.status?.hostAddresses.join(", ")}</Property>
       <Property name="Operating system">{description?.operatingSystem}</Property>
       <Property name="Kernel">
         {description?.kernelVersion} {description?.platform?.architecture}
