@@ -24,6 +24,7 @@ network/balance Published ports
 network/names DNS
 network/restart Agent restarts
 cluster/ingress HTTP ingress
+cluster/hostile HTTP ingress
 cluster/move Volume moves
 host/syslog Logs and metrics
 host/metrics Logs and metrics
@@ -63,7 +64,7 @@ need wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
 clients=$PWD/target/test-images/docker-clients/bin
 export PATH=$PATH:/usr/sbin:$clients
 compose_path=$clients:/usr/libexec/docker/cli-plugins
-examples/images/pack.sh target/test-images nginx
+examples/images/pack.sh target/test-images nginx python
 examples/hello/image.sh >target/test-images/hello.tar
 
 # `cargo bench` would compile every dependency again, because it cannot use panic = "abort". So the

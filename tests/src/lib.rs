@@ -18,6 +18,7 @@ mod disk;
 mod docker_cli;
 mod host;
 mod host_mount;
+pub mod ingress_attack;
 mod laptop;
 pub mod linearizability;
 pub mod linearizability_client;

@@ -1,6 +1,8 @@
 //! The HTTP(S) ingress, with curl, Python's HTTP client and the Pebble ACME server.
 
+mod abuse;
 mod acme;
+mod addresses;
 pub(crate) mod availability;
 mod isolation;
 mod routing;

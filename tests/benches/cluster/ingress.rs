@@ -6,9 +6,11 @@
 use std::fmt::Write;
 
 use shoal_tests::bench_stats::{Report, percentile, processes, rss_megabytes, seconds, wait};
-use shoal_tests::{Agent, BackgroundProcess};
+use shoal_tests::{Agent, BackgroundProcess, ingress_attack};
 
 const LOAD_SECONDS: &str = "3";
+/// Longer than the time for which the ingress waits for a first request.
+const ATTACK_SECONDS: u32 = 20;
 
 const BACKEND: &str = "user root; events { worker_connections 4096; }
 http { access_log off; keepalive_requests 100000000; server { listen 8000; return 200 'hello'; } }";
@@ -102,6 +104,27 @@ pub(crate) fn measure(runs: usize) {
     let (few, many) = (0..runs).map(change).map(|[few, many]| (few, many)).unzip();
     report.add("route change among 10 routes, s", few, None, "");
     report.add("route change among 1,000 routes, s", many, None, "<= 2 x the above");
+    report.print();
+}
+
+/// Measures what 1,000 hostile connections from 50 addresses do to a client at another address.
+pub(crate) fn measure_attack(runs: usize) {
+    let attack = |_| {
+        let agent = Agent::start();
+        ingress_attack::deploy(&agent);
+        let outcome = ingress_attack::run(&agent, 1000, 50, ATTACK_SECONDS);
+        eprintln!("{outcome:?}");
+        outcome
+    };
+    let outcomes: Vec<_> = (0..runs).map(attack).collect();
+    let failed = outcomes.iter().map(|one| one.failures.len()).sum::<usize>() as f64;
+    let peaks = outcomes.iter().map(|one| one.peak_megabytes).collect();
+    let limit = format!("< {}", outcomes[0].limit_megabytes);
+    let mut report = Report::new(runs);
+    report.add("under attack: failed requests of another client", vec![failed], None, "0");
+    let slowest = outcomes.iter().map(|one| one.slowest_seconds).collect();
+    report.add("under attack: slowest request of another client, s", slowest, None, "");
+    report.add("under attack: peak RSS of the proxy, MB", peaks, None, &limit);
     report.print();
 }
 

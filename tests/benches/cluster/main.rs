@@ -6,6 +6,7 @@
 //! - `rollout`: creating, scaling and updating a service.
 //! - `pulls`: 20 agents pulling the same image concurrently.
 //! - `ingress`: the HTTP ingress, compared with nginx, Caddy and Traefik.
+//! - `hostile`: the HTTP ingress under 1,000 hostile connections.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
 //! - `agents`: 50 real agents with 1,000 containers.
@@ -49,6 +50,9 @@ fn main() {
     }
     if is_selected("ingress") {
         ingress::measure(runs);
+    }
+    if is_selected("hostile") {
+        ingress::measure_attack(runs);
     }
     if is_selected("dashboard") {
         dashboard::measure();
