@@ -17,6 +17,12 @@ pub enum Feature {
     /// Stacks reserve their former ports and host names, and tokens have port, domain and quota
     /// grants.
     Ownership,
+    /// Tokens store their dashboard sessions.
+    TokenSessions,
+    /// Alerts keep the output of commands apart, and notifiers can ask for it.
+    AlertDetails,
+    /// Nodes can keep containers from cloud metadata services.
+    CloudMetadataBlocking,
 }
 
 impl Feature {
@@ -26,6 +32,7 @@ impl Feature {
         let since = match self {
             Self::RestartAnnouncements => 9,
             Self::Ownership => 10,
+            Self::TokenSessions | Self::AlertDetails | Self::CloudMetadataBlocking => 10,
         };
         protocol >= since
     }

@@ -1514,6 +1514,9 @@ pub struct ClusterSpec {
     /// Minimum interval between task moves during rebalancing. Defaults to 10 s.
     #[prost(message, optional, tag = "6")]
     pub rebalance_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Whether containers and builds are denied access to the metadata services of cloud providers.
+    #[prost(bool, tag = "7")]
+    pub block_cloud_metadata: bool,
 }
 impl ::prost::Name for ClusterSpec {
     const NAME: &'static str = "ClusterSpec";
@@ -3633,6 +3636,10 @@ pub struct Author {
     /// Name of the node whose agent received the request.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// IP address from which that agent received the request, or "local" for a Unix socket. Empty if
+    /// unknown.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Author {
     const NAME: &'static str = "Author";
@@ -4781,12 +4788,15 @@ pub struct Alert {
     /// The affected object.
     #[prost(message, optional, tag = "5")]
     pub subject: ::core::option::Option<AlertSubject>,
-    /// One sentence that names the subject and the problem.
+    /// One sentence that names the subject and the problem. It never quotes a command's output.
     #[prost(string, tag = "6")]
     pub summary: ::prost::alloc::string::String,
     /// What the operator should do. Commands are in backticks.
     #[prost(string, tag = "7")]
     pub next_step: ::prost::alloc::string::String,
+    /// The underlying error, if it may quote the output of a health check, hook or dump command.
+    #[prost(string, tag = "8")]
+    pub detail: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Alert {
     const NAME: &'static str = "Alert";
@@ -4819,6 +4829,9 @@ pub struct Notifier {
     /// Why the last delivery failed. Empty if it succeeded.
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
+    /// Whether messages include the `detail` of alerts.
+    #[prost(bool, tag = "7")]
+    pub include_output: bool,
 }
 impl ::prost::Name for Notifier {
     const NAME: &'static str = "Notifier";
@@ -4936,6 +4949,9 @@ pub struct CreateNotifierRequest {
     /// HTTP or HTTPS URL to post to. A user and password in it are sent as basic authentication.
     #[prost(string, tag = "3")]
     pub url: ::prost::alloc::string::String,
+    /// Include the `detail` of alerts, which can quote the output of commands in containers.
+    #[prost(bool, tag = "4")]
+    pub include_output: bool,
 }
 impl ::prost::Name for CreateNotifierRequest {
     const NAME: &'static str = "CreateNotifierRequest";
@@ -11269,6 +11285,9 @@ pub struct UpdateClusterRequest {
     /// Starts to turn the encryption of container traffic on or off. GetCluster reports the progress.
     #[prost(bool, optional, tag = "7")]
     pub encryption: ::core::option::Option<bool>,
+    /// Blocks or allows cloud metadata services. Blocking fails while any node would ignore it.
+    #[prost(bool, optional, tag = "8")]
+    pub block_cloud_metadata: ::core::option::Option<bool>,
 }
 impl ::prost::Name for UpdateClusterRequest {
     const NAME: &'static str = "UpdateClusterRequest";
@@ -29865,6 +29884,9 @@ pub struct Peer {
     /// Unset while network encryption is off.
     #[prost(message, optional, tag = "4")]
     pub encryption: ::core::option::Option<PeerEncryption>,
+    /// Whether the node must keep its containers from cloud metadata services.
+    #[prost(bool, tag = "9")]
+    pub block_cloud_metadata: bool,
 }
 impl ::prost::Name for Peer {
     const NAME: &'static str = "Peer";
@@ -31541,7 +31563,7 @@ pub struct WhoAmIResponse {
     /// The caller's permissions.
     #[prost(message, optional, tag = "2")]
     pub access: ::core::option::Option<Access>,
-    /// Expiry time of the caller's token, if any.
+    /// Expiry time of the caller's token or dashboard session, if any.
     #[prost(message, optional, tag = "3")]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
 }
@@ -31583,6 +31605,92 @@ impl ::prost::Name for RecordAuditEventsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RecordAuditEventsResponse".into()
+    }
+}
+/// A dashboard session: a short-lived child of an API token, with that token's current permissions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenSession {
+    /// SHA-256 digest of the session's key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub hash: ::prost::alloc::vec::Vec<u8>,
+    /// Expiry time, which is never after the token's.
+    #[prost(message, optional, tag = "2")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for TokenSession {
+    const NAME: &'static str = "TokenSession";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TokenSession".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TokenSession".into()
+    }
+}
+/// Request for Audit.RecordLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginRequest {
+    /// ID of the token with which the user logged in.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The new session.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLoginRequest {
+    const NAME: &'static str = "RecordLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordLogin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginResponse {}
+impl ::prost::Name for RecordLoginResponse {
+    const NAME: &'static str = "RecordLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginResponse".into()
+    }
+}
+/// Request for Audit.RecordLogout.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutRequest {
+    /// ID of the session's token.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The session to end.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLogoutRequest {
+    const NAME: &'static str = "RecordLogoutRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutRequest".into()
+    }
+}
+/// Response of Audit.RecordLogout.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutResponse {}
+impl ::prost::Name for RecordLogoutResponse {
+    const NAME: &'static str = "RecordLogoutResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutResponse".into()
     }
 }
 /// A user's role, in order of increasing privilege.
@@ -32235,7 +32343,7 @@ pub mod audit_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Collects audit events on the leader. Only managers may call it.
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
     #[derive(Debug, Clone)]
     pub struct AuditClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -32341,6 +32449,56 @@ pub mod audit_client {
                 .insert(GrpcMethod::new("shoal.v1.Audit", "RecordAuditEvents"));
             self.inner.unary(req, path, codec).await
         }
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        pub async fn record_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLoginResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Audit/RecordLogin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Audit", "RecordLogin"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a session from a token, if both still exist.
+        pub async fn record_logout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Audit/RecordLogout",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Audit", "RecordLogout"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -32364,8 +32522,24 @@ pub mod audit_server {
             tonic::Response<super::RecordAuditEventsResponse>,
             tonic::Status,
         >;
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        async fn record_login(
+            &self,
+            request: tonic::Request<super::RecordLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLoginResponse>,
+            tonic::Status,
+        >;
+        /// Removes a session from a token, if both still exist.
+        async fn record_logout(
+            &self,
+            request: tonic::Request<super::RecordLogoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        >;
     }
-    /// Collects audit events on the leader. Only managers may call it.
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
     #[derive(Debug)]
     pub struct AuditServer<T> {
         inner: Arc<T>,
@@ -32472,6 +32646,94 @@ pub mod audit_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RecordAuditEventsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Audit/RecordLogin" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordLoginSvc<T: Audit>(pub Arc<T>);
+                    impl<T: Audit> tonic::server::UnaryService<super::RecordLoginRequest>
+                    for RecordLoginSvc<T> {
+                        type Response = super::RecordLoginResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordLoginRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Audit>::record_login(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordLoginSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Audit/RecordLogout" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordLogoutSvc<T: Audit>(pub Arc<T>);
+                    impl<
+                        T: Audit,
+                    > tonic::server::UnaryService<super::RecordLogoutRequest>
+                    for RecordLogoutSvc<T> {
+                        type Response = super::RecordLogoutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordLogoutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Audit>::record_logout(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordLogoutSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -32750,7 +33012,7 @@ impl ::prost::Name for ServerCertificate {
     }
 }
 /// An API token with the SHA-256 digest of its secret.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredToken {
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<ApiToken>,
@@ -32758,8 +33020,11 @@ pub struct StoredToken {
     pub hash: ::prost::alloc::vec::Vec<u8>,
     /// Whether the grants list all ports and host names that a deployer may claim. Unset in tokens
     /// from protocol version 9, which implicitly have "domain=*" and "port=1024-65535".
-    #[prost(bool, tag = "9")]
+    #[prost(bool, tag = "4")]
     pub explicit_grants: bool,
+    /// Dashboard sessions, oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub sessions: ::prost::alloc::vec::Vec<TokenSession>,
 }
 impl ::prost::Name for StoredToken {
     const NAME: &'static str = "StoredToken";
@@ -32807,6 +33072,8 @@ pub struct NotifierRecord {
     pub url: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "6")]
     pub outbox: ::core::option::Option<Outbox>,
+    #[prost(bool, tag = "7")]
+    pub include_output: bool,
 }
 impl ::prost::Name for NotifierRecord {
     const NAME: &'static str = "NotifierRecord";
