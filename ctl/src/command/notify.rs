@@ -22,11 +22,12 @@ const TABLE: Table<'static> = Table {
         ("Name", "NAME"),
         ("Type", "TYPE"),
         ("Endpoint", "ENDPOINT"),
+        ("Output", "OUTPUT"),
         ("Pending", "PENDING"),
         ("LastSent", "LAST SENT"),
         ("Error", "ERROR"),
     ],
-    shown: &["Name", "Type", "Endpoint", "Pending", "LastSent", "Error"],
+    shown: &["Name", "Type", "Endpoint", "Output", "Pending", "LastSent", "Error"],
 };
 
 #[derive(Debug, Subcommand)]
@@ -53,6 +54,9 @@ pub(crate) struct Add {
     /// Message format [default: slack for hooks.slack.com, ntfy for ntfy.*, else webhook]
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<Kind>,
+    /// Include errors that can quote the output of health checks, hooks and dump commands
+    #[arg(long)]
+    include_output: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -114,7 +118,12 @@ impl Add {
             Some(Kind::Slack) => NotifierKind::Slack,
             Some(Kind::Ntfy) => NotifierKind::Ntfy,
         };
-        Ok(CreateNotifierRequest { name: self.name, kind: kind.into(), url: url.trim().to_owned() })
+        Ok(CreateNotifierRequest {
+            name: self.name,
+            kind: kind.into(),
+            url: url.trim().to_owned(),
+            include_output: self.include_output,
+        })
     }
 }
 
@@ -123,6 +132,7 @@ fn row(notifier: &Notifier) -> Row {
         "Name": &notifier.name,
         "Type": notifier.kind().name(),
         "Endpoint": &notifier.origin,
+        "Output": if notifier.include_output { "included" } else { "omitted" },
         "Pending": notifier.pending.to_string(),
         "LastSent": time::ago(notifier.delivered_at.as_ref()),
         "Error": &notifier.error,

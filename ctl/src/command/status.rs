@@ -76,6 +76,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         output::line("")?;
         output::line(format!("{severity} {}{since}", alert.condition().name()))?;
         output::line(format!("  {}", output::capitalized(&alert.summary)))?;
+        if !alert.detail.is_empty() {
+            output::line(format!("  Error: {}", alert.detail))?;
+        }
         output::line(format!("  Next step: {}", alert.next_step))?;
     }
     Ok(())

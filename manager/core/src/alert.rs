@@ -3,6 +3,7 @@
 //! An alert and its notifications are committed together, so a leader change loses neither. To add
 //! a condition, add a value to `AlertCondition` and report it in `conditions`.
 
+mod cause;
 mod conditions;
 pub mod notifier;
 pub mod outbox;
@@ -96,7 +97,7 @@ impl Evaluator {
         }
         for notifier in store.notifiers().filter(|_| !notifications.is_empty()) {
             let mut notifier = Notifier::clone(notifier);
-            outbox::enqueue(&mut notifier.outbox, &notifications, now);
+            outbox::enqueue(&mut notifier, &notifications, now);
             changes.update(context, notifier);
         }
         next

@@ -31,7 +31,9 @@ pub(super) fn text(batch: &Batch) -> String {
             Some(_) => format!("RESOLVED: {}\n", alert.summary),
             None => {
                 let severity = alert.severity().name().to_uppercase();
-                format!("{severity}: {}\n{}\n", alert.summary, alert.next_step)
+                let lines = [&alert.summary, &alert.detail, &alert.next_step];
+                let lines = lines.into_iter().filter(|line| !line.is_empty());
+                lines.fold(format!("{severity}: "), |entry, line| entry + line + "\n")
             }
         };
         match text.len() + entry.len() <= MAX_TEXT_LEN {
@@ -80,6 +82,7 @@ pub(super) fn document(cluster: &str, batch: &Batch) -> Value {
                 "stack": subject.stack,
             },
             "summary": alert.summary,
+            "detail": alert.detail,
             "next_step": alert.next_step,
             "started_at": started_at.map(|time| time.to_string()),
             "resolved_at": notification.resolved_at.map(|time| time.to_string()),

@@ -58,7 +58,7 @@ impl Alerts for Api {
         &self,
         request: Request<CreateNotifierRequest>,
     ) -> Result<Response<CreateNotifierResponse>, Status> {
-        let CreateNotifierRequest { name, kind, url } = request.into_inner();
+        let CreateNotifierRequest { name, kind, url, include_output } = request.into_inner();
         let url = webhook::parse_url(&url);
         let url = url.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let kind = match NotifierKind::try_from(kind) {
@@ -68,7 +68,7 @@ impl Alerts for Api {
         };
         let (created, _) = self
             .change(|store, context, changes| {
-                notifier::create(store, &name, kind, url.as_str(), context, changes)
+                notifier::create(store, &name, kind, url.as_str(), include_output, context, changes)
                     .map_err(to_status)
             })
             .await?;
@@ -154,6 +154,7 @@ fn to_api(notifier: &Notifier) -> v1::Notifier {
         pending: u32::try_from(notifier.outbox.pending.len()).unwrap_or(u32::MAX),
         delivered_at: notifier.outbox.delivered_at,
         error: notifier.outbox.error.clone(),
+        include_output: notifier.include_output,
     }
 }
 
@@ -161,7 +162,9 @@ fn to_status(error: NotifierError) -> Status {
     let message = error.to_string();
     match error {
         NotifierError::Name => Status::invalid_argument(message),
-        NotifierError::TooMany => Status::failed_precondition(message),
+        NotifierError::TooMany | NotifierError::OutdatedManagers => {
+            Status::failed_precondition(message)
+        }
         NotifierError::Exists(name) => {
             Status::already_exists(message).with_object(ErrorReason::NameInUse, "notifier", &name)
         }

@@ -66,6 +66,7 @@ fn failing_services_are_reported_in_each_format() {
     hook.listen(&agent.host, 9000);
     agent.must(&["notify", "add", "stalled", "http://127.0.0.1:9001"]);
     agent.must(&["notify", "add", "ops", HOOK]);
+    agent.must(&["notify", "add", "all", &HOOK.replace("hook", "all"), "--include-output"]);
     agent.must(&["notify", "add", "broken", "http://me:hunter2@127.0.0.1:9000/broken/hunter2"]);
     for kind in ["slack", "ntfy"] {
         agent.must(&["notify", "add", kind, &HOOK.replace("hook", kind), "--type", kind]);
@@ -84,11 +85,29 @@ fn failing_services_are_reported_in_each_format() {
     image: busybox
     command: 'false'
     deploy: {mode: replicated-job, restart_policy: {condition: none}}
+  sick:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    healthcheck: {test: 'echo CHECK-OUTPUT; false', interval: 100ms, retries: 1}
+    deploy: {restart_policy: {condition: none}}
+  hooked:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    post_start: [{command: [sh, -c, 'echo HOOK-OUTPUT; false']}]
+    deploy: {mode: replicated-job, restart_policy: {condition: none}}
 ";
     agent.must(&["stack", "deploy", "--detach", "-f", &agent.file("app.yml", file), "app"]);
     expect(&hook, "crash_loop", "app_crash", &["firing"]);
     expect(&hook, "job_failed", "app_job", &["firing"]);
-    expect_status(&agent, "Services:  0/2 healthy");
+    expect(&hook, "service_unhealthy", "app_sick", &["firing"]);
+    expect(&hook, "job_failed", "app_hooked", &["firing"]);
+    expect_status(&agent, "Services:  0/4 healthy");
+    for output in ["CHECK-OUTPUT", "HOOK-OUTPUT"] {
+        expect_status(&agent, output);
+        until(output, || format!("{:?}", hook.requests("/all")), |sent| sent.contains(output));
+    }
     for (path, header) in [("/slack", "application/json"), ("/ntfy", "priority: high")] {
         let about_crash = || hook.requests(path).into_iter().find(|r| r.body.contains("app_crash"));
         assert!(until(path, about_crash, Option::is_some).unwrap().head.contains(header));
@@ -100,4 +119,7 @@ fn failing_services_are_reported_in_each_format() {
     agent.must(&["notify", "rm", "broken", "stalled"]);
     agent.must(&["stack", "rm", "app"]);
     expect(&hook, "crash_loop", "app_crash", &["firing", "resolved"]);
+    expect(&hook, "service_unhealthy", "app_sick", &["firing", "resolved"]);
+    let sent = format!("{:?}", ["/hook", "/slack", "/ntfy"].map(|path| hook.requests(path)));
+    assert!(!sent.contains("-OUTPUT"), "{sent}");
 }

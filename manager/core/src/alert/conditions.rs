@@ -13,17 +13,19 @@ use shoal_proto::v1::AlertCondition::{
     QuorumLost, ServiceUnhealthy, ServiceUnschedulable,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeState, UpdateState};
-use shoal_proto::{AlertId, Timestamp};
+use shoal_proto::{AlertId, Feature, Timestamp};
 
+use super::cause::Cause;
 use super::{ProblemKey, key};
 use crate::dispatch::status_validation::truncate;
 use crate::network_path;
 use crate::orchestrator::diagnosis::diagnose;
 use crate::settings::Settings;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store, Volume};
+use crate::upgrade::cluster_protocol;
 use crate::volume_operation::backup::has_policy;
 
-/// Maximum length of a summary in bytes. Summaries quote errors from nodes and containers.
+/// Maximum length of a summary or detail in bytes. Both quote errors from nodes and containers.
 const MAX_SUMMARY_LEN: usize = 400;
 /// How long an alert lasts for a failure that no later event would clear.
 const PAST_FAILURE_PERIOD: Duration = Duration::from_secs(3600);
@@ -89,9 +91,14 @@ fn problem(condition: AlertCondition, subject: AlertSubject, text: &str, step: &
         condition,
         severity: severity(condition),
         subject,
-        summary: truncate(&summary, MAX_SUMMARY_LEN).replace(char::is_control, " "),
+        summary: one_line(&summary),
+        detail: String::new(),
         next_step: step.to_owned(),
     }
+}
+
+fn one_line(text: &str) -> String {
+    truncate(text, MAX_SUMMARY_LEN).replace(char::is_control, " ")
 }
 
 struct Scan<'a> {
@@ -104,6 +111,24 @@ struct Scan<'a> {
 impl Scan<'_> {
     fn report(&mut self, condition: AlertCondition, subject: AlertSubject, text: &str, step: &str) {
         let alert = problem(condition, subject, text, step);
+        self.problems.insert(key(&alert), alert);
+    }
+
+    /// Reports a failure whose cause may involve the output of a command in a container.
+    fn report_failure(
+        &mut self,
+        condition: AlertCondition,
+        subject: AlertSubject,
+        text: &str,
+        cause: &Cause<'_>,
+        step: &str,
+    ) {
+        let separator = if cause.summary.is_empty() { "" } else { ": " };
+        let text = format!("{text}{separator}{}", cause.summary);
+        let mut alert = problem(condition, subject, &text, step);
+        if Feature::AlertDetails.is_in(cluster_protocol(self.store)) {
+            alert.detail = one_line(cause.detail);
+        }
         self.problems.insert(key(&alert), alert);
     }
 
@@ -182,9 +207,12 @@ impl Scan<'_> {
     }
 
     fn report_service(&mut self, kind: AlertCondition, service: &Service, text: &str, step: &str) {
+        self.report(kind, self.service_subject(service), text, step);
+    }
+
+    fn service_subject(&self, service: &Service) -> AlertSubject {
         let stack = self.stack_name(service);
-        let subject = AlertSubject { stack, ..subject("service", service.id, &service.spec.name) };
-        self.report(kind, subject, text, step);
+        AlertSubject { stack, ..subject("service", service.id, &service.spec.name) }
     }
 
     fn stack_name(&self, service: &Service) -> String {
@@ -196,12 +224,14 @@ impl Scan<'_> {
         let name = &service.spec.name;
         let found = diagnose(self.store, service, self.now);
         let inspect = || format!("Run `ctl service ps {name}` and `ctl service logs {name}`.");
-        if let Some(error) = found.crash_loop {
-            self.report_service(CrashLoop, service, &format!("keeps failing: {error}"), &inspect());
+        if let Some(task) = found.crash_loop {
+            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
+            self.report_failure(CrashLoop, subject, "keeps failing", &cause, &inspect());
         }
-        if let Some(error) = found.not_restarted {
-            let text = format!("has a failed task that is not restarted: {error}");
-            self.report_service(ServiceUnhealthy, service, &text, &inspect());
+        if let Some(task) = found.not_restarted {
+            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
+            let text = "has a failed task that is not restarted";
+            self.report_failure(ServiceUnhealthy, subject, text, &cause, &inspect());
         } else if found.is_unhealthy {
             self.report_service(ServiceUnhealthy, service, "fails its health check", &inspect());
         }
@@ -215,12 +245,13 @@ impl Scan<'_> {
             self.report_service(ServiceUnschedulable, service, &text, step);
         }
         if found.has_failed_run {
-            let text = format!("failed its last run: {}", service.job.message);
+            let (subject, cause) =
+                (self.service_subject(service), Cause::withheld(&service.job.message));
             let step = format!(
                 "Read `ctl service logs {name}`, then rerun the job with `ctl service update \
                  --force {name}`."
             );
-            self.report_service(JobFailed, service, &text, &step);
+            self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
         } else if service.is_job() && service.job.ended_at.is_none() {
             self.keep(JobFailed, service.id);
         }
@@ -240,8 +271,8 @@ impl Scan<'_> {
             _ => return,
         };
         let step = format!("Find the cause with `ctl service ps {name}`, then deploy a fix.");
-        let text = format!("{outcome}: {}", update.message);
-        self.report_service(DeployFailed, service, &text, &step);
+        let (subject, cause) = (self.service_subject(service), Cause::withheld(&update.message));
+        self.report_failure(DeployFailed, subject, outcome, &cause, &step);
     }
 
     fn volume(&mut self, volume: &Volume) {
@@ -255,7 +286,13 @@ impl Scan<'_> {
         let stack = user.map(|service| self.stack_name(service)).unwrap_or_default();
         let subject = AlertSubject { stack, ..subject("volume", volume.id, &volume.name) };
         let step = format!("Fix the cause, then run `ctl volume backup {}`.", volume.unique_name());
-        self.report(BackupFailed, subject, &format!("was not backed up: {}", backup.error), &step);
+        self.report_failure(
+            BackupFailed,
+            subject,
+            "was not backed up",
+            &Cause::of_backup(volume),
+            &step,
+        );
     }
 
     fn certificate(&mut self, certificate: &Certificate) {

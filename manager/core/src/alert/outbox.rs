@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Notification, Outbox};
 
-use crate::store::Alert;
+use crate::store::{Alert, Notifier};
 
 /// Maximum length of the queue. The oldest notifications beyond it are only counted.
 const MAX_PENDING: usize = 100;
@@ -38,13 +38,18 @@ fn problem(notification: &Notification) -> Option<(i32, &str)> {
     Some((alert.condition, &alert.subject.as_ref()?.id))
 }
 
-pub(super) fn enqueue(outbox: &mut Outbox, notifications: &[Notification], now: SystemTime) {
-    for new in notifications {
+/// Queues notifications, without the alerts' details unless the notifier has asked for them.
+pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], now: SystemTime) {
+    let outbox = &mut notifier.outbox;
+    for mut new in notifications.iter().cloned() {
+        if let Some(alert) = new.alert.as_mut().filter(|_| !notifier.include_output) {
+            alert.detail.clear();
+        }
         // A recovery that is already due may be in flight, so it cannot be withdrawn.
-        let is_withdrawn = |old: &Notification| is_held(old, now) && problem(old) == problem(new);
+        let is_withdrawn = |old: &Notification| is_held(old, now) && problem(old) == problem(&new);
         match outbox.pending.iter().position(is_withdrawn) {
             Some(index) => drop(outbox.pending.remove(index)),
-            None => outbox.pending.push(new.clone()),
+            None => outbox.pending.push(new),
         }
         if outbox.pending.len() > MAX_PENDING {
             outbox.pending.remove(0);

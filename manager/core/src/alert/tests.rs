@@ -22,7 +22,8 @@ impl Fixture {
     fn new() -> Self {
         let mut fixture = Self::default();
         fixture.cluster.commit(|store, context, changes| {
-            notifier::create(store, "ops", NotifierKind::Webhook, "", context, changes).unwrap()
+            notifier::create(store, "ops", NotifierKind::Webhook, "", false, context, changes)
+                .unwrap()
         });
         fixture
     }
@@ -190,4 +191,55 @@ fn automatic_rollback_and_manual_backup_failures_expire() {
     fixture.cluster.put(volume);
     assert_eq!(fixture.after(1), ["deploy_failed", "backup_failed"]);
     assert_eq!(fixture.after(3600), NONE);
+}
+
+#[test]
+fn command_output_is_queued_only_for_notifiers_that_ask_for_it() {
+    use shoal_proto::v1::{self, ClusterState};
+
+    let mut fixture = Fixture::new();
+    let create = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
+        notifier::create(store, "all", NotifierKind::Webhook, "", true, context, changes).err()
+    };
+    assert_eq!(fixture.cluster.commit(create), Some(notifier::NotifierError::OutdatedManagers));
+    let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..ClusterState::default() };
+    fixture.cluster.put(crate::store::Cluster { meta: Default::default(), state });
+    assert_eq!(fixture.cluster.commit(create), None);
+
+    let mut web = service(1, "web", 1);
+    web.update.set_state(UpdateState::Paused);
+    web.update.message = "OUTPUT".to_owned();
+    let (hooked, plain) = (service(2, "hooked", 1), service(3, "plain", 1));
+    for number in 1..=3 {
+        fixture.add_task(number, &web, TaskState::Failed, |task| {
+            task.status.set_health(Health::Starting);
+            task.status.error = "OUTPUT".to_owned();
+        });
+        fixture.add_task(10 + number, &hooked, TaskState::Failed, |task| {
+            let container = Arc::make_mut(&mut task.spec).container.get_or_insert_default();
+            container.post_start.push(v1::Hook::default());
+            task.status.error = "OUTPUT".to_owned();
+        });
+        fixture.add_task(20 + number, &plain, TaskState::Failed, |task| {
+            task.status.error = "exit code 3".to_owned();
+        });
+    }
+    let mut volume = Volume::with_id(VolumeId::from_bits(1), "data");
+    let policy = v1::BackupPolicy { dump: Some(Default::default()), ..Default::default() };
+    volume.operation = Some(v1::VolumeOperation {
+        kind: v1::VolumeOperationKind::Backup.into(),
+        phase: v1::VolumePhase::Failed.into(),
+        backup: Some(v1::BackupJob { policy: Some(policy), ..Default::default() }),
+        ..Default::default()
+    });
+    volume.backup.error = "OUTPUT".to_owned();
+    volume.backup.attempted_at = Some(timestamp(fixture.cluster.now));
+    fixture.cluster.put(volume);
+
+    assert_eq!(fixture.after(1).len(), 5);
+    for (name, count) in [("ops", 0), ("all", 4)] {
+        let queued = format!("{:?}", fixture.cluster.store.notifier_by_name(name).unwrap().outbox);
+        assert_eq!(queued.matches("OUTPUT").count(), count, "{queued}");
+        assert!(queued.contains("plain keeps failing: exit code 3"), "{queued}");
+    }
 }

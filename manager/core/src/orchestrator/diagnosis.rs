@@ -16,13 +16,13 @@ const STABLE_PERIOD: Duration = Duration::from_secs(60);
 /// How long a task's failure counts toward a crash loop or is reported as an OOM kill.
 const FAILURE_WINDOW: Duration = Duration::from_secs(600);
 
-/// The problems of a service. Each text comes from the first slot that has the problem.
+/// The problems of a service. Each comes from the first slot that has the problem.
 #[derive(Debug, Default)]
 pub(crate) struct Diagnosis<'a> {
-    /// The last error of a slot that fails repeatedly.
-    pub(crate) crash_loop: Option<&'a str>,
-    /// The last error of a slot that its restart policy leaves empty.
-    pub(crate) not_restarted: Option<&'a str>,
+    /// The last terminated task of a slot that fails repeatedly.
+    pub(crate) crash_loop: Option<&'a Task>,
+    /// The last task of a slot that its restart policy leaves empty.
+    pub(crate) not_restarted: Option<&'a Task>,
     /// Why a task has no node.
     pub(crate) unschedulable: Option<&'a str>,
     /// Whether a task fails its health check, or did so and has no stable replacement yet.
@@ -67,7 +67,7 @@ impl<'a> Diagnosis<'a> {
         let policy = last.spec.restart.unwrap_or_default();
         if last.state().is_terminal() && decide(&policy, last, now) == Decision::NoRestart {
             if !service.is_job() && last.desired < TaskState::Shutdown {
-                self.not_restarted.get_or_insert(exit_reason(last));
+                self.not_restarted.get_or_insert(last);
             }
             return;
         }
@@ -84,7 +84,7 @@ impl<'a> Diagnosis<'a> {
         let is_periodic = previous.status.error.is_empty()
             && policy.delay.is_some_and(|delay| std_duration(&delay) >= STABLE_PERIOD);
         if !is_periodic && failed.max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize {
-            self.crash_loop.get_or_insert(exit_reason(previous));
+            self.crash_loop.get_or_insert(previous);
         }
     }
 }
@@ -93,11 +93,4 @@ fn time_in_state(task: &Task, now: SystemTime) -> Duration {
     // The creation time bounds the error of a node whose clock is behind.
     let created = system_time(&task.meta.created_at);
     abs_diff(now, task.status.since.as_ref().map_or(created, |at| created.max(system_time(at))))
-}
-
-fn exit_reason(task: &Task) -> &str {
-    match task.status.error.as_str() {
-        "" => "its command exited",
-        error => error,
-    }
 }

@@ -24,8 +24,10 @@ pub struct Alert {
     pub severity: AlertSeverity,
     /// The affected object.
     pub subject: AlertSubject,
-    /// One sentence that names the subject and the problem.
+    /// One sentence that names the subject and the problem. It never quotes a command's output.
     pub summary: String,
+    /// The underlying error, if it may quote the output of a health check, hook or dump command.
+    pub detail: String,
     /// The remedy, with commands in backticks.
     pub next_step: String,
 }
@@ -43,6 +45,8 @@ pub struct Notifier {
     pub kind: NotifierKind,
     /// The URL to post to. It is a secret: never log it or return it from the API.
     pub url: String,
+    /// Whether messages include [`Alert::detail`].
+    pub include_output: bool,
     /// Undelivered notifications and the result of the last delivery.
     pub outbox: Outbox,
 }
@@ -83,6 +87,7 @@ impl From<&Alert> for v1::Alert {
             severity: alert.severity.into(),
             subject: Some(alert.subject.clone()),
             summary: alert.summary.clone(),
+            detail: alert.detail.clone(),
             next_step: alert.next_step.clone(),
         }
     }
@@ -99,6 +104,7 @@ impl TryFrom<v1::Alert> for Alert {
             meta: alert.meta.into(),
             subject: alert.subject.unwrap_or_default(),
             summary: alert.summary,
+            detail: alert.detail,
             next_step: alert.next_step,
         })
     }
@@ -112,6 +118,7 @@ impl From<&Notifier> for v1::NotifierRecord {
             name: notifier.name.clone(),
             kind: notifier.kind.into(),
             url: notifier.url.clone(),
+            include_output: notifier.include_output,
             outbox: Some(notifier.outbox.clone()),
         }
     }
@@ -127,6 +134,7 @@ impl TryFrom<v1::NotifierRecord> for Notifier {
             meta: record.meta.into(),
             name: record.name,
             url: record.url,
+            include_output: record.include_output,
             outbox: record.outbox.unwrap_or_default(),
         })
     }

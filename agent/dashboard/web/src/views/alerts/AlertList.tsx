@@ -47,6 +47,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
                 </small>
               </div>
               <p>{capitalize(alert.summary)}</p>
+              {alert.detail && <p>{alert.detail}</p>}
               <p class="muted">
                 <Message text={alert.nextStep} />
               </p>
@@ -67,7 +68,8 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
 export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
-      {alert.nextStep}
+      {alert.detail && <p>{alert.detail}</p>}
+      <Message text={alert.nextStep} />
     </Notice>
   ));
 }

@@ -5,7 +5,7 @@ import { type Notifier, NotifierKind } from "@/generated";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
-import { InputField, SelectField } from "@/ui/fields";
+import { Checkbox, InputField, SelectField } from "@/ui/fields";
 import { Empty, Loaded } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { Time } from "@/ui/text";
@@ -36,6 +36,7 @@ const COLUMNS: Column<Notifier>[] = [
   },
   { title: "Format", cell: ({ kind }) => FORMATS[kind] },
   { title: "Destination", cell: ({ origin }) => origin },
+  { title: "Output", cell: ({ includeOutput }) => (includeOutput ? "Included" : "Omitted") },
   { title: "Last delivery", cell: ({ deliveredAt }) => <Time value={deliveredAt} /> },
   { title: "Pending", kind: "number", cell: ({ pending }) => pending },
   {
@@ -87,6 +88,7 @@ function AddDialog() {
       name: field("name"),
       url: field("url"),
       kind: Number(field("kind")),
+      includeOutput: field("includeOutput") !== "",
     });
     return `Added ${field("name")}`;
   };
@@ -107,6 +109,10 @@ function AddDialog() {
           </option>
         ))}
       </SelectField>
+      <Checkbox
+        label="Include the output of health checks, hooks and dump commands"
+        name="includeOutput"
+      />
     </FormDialog>
   );
 }
