@@ -71,7 +71,7 @@ if ! [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(uname -m)" = x86_64 ]; the
     machine=$!
 fi
 say "running the network tests again with the iptables backend"
-SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges:: ingress::isolation::
+SHOAL_TEST_FIREWALL=iptables run host_firewalls:: dual_stack:: routing_mesh:: local_network:: port_ranges:: ingress::isolation:: cloud_metadata::
 [ -z "${WITH_PACKAGE:-}" ] || scripts/package-test.sh
 if [ -n "$machine" ]; then
     say "waiting for the virtual machine"

@@ -1,5 +1,6 @@
 //! Container networking on one host and across nodes: DNS, published ports and firewalls.
 
+mod cloud_metadata;
 pub(crate) mod dual_stack;
 pub(crate) mod encryption;
 pub(crate) mod host_firewalls;

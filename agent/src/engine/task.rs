@@ -124,11 +124,15 @@ impl Tasks {
     /// without its rules and no endpoint stops while it still gets traffic.
     pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
         let (epoch, was_encrypted) = (self.assigned.epoch(), self.assigned.is_encrypted());
+        let blocked_metadata = self.assigned.blocks_cloud_metadata();
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
         // Once the node has reported that it encrypts, a reboot must not resume in plaintext.
-        if self.assigned.is_encrypted() && !was_encrypted && self.assigned.epoch() == epoch {
+        // Neither must it open the cloud metadata service.
+        let is_stricter = (self.assigned.is_encrypted() && !was_encrypted)
+            || (self.assigned.blocks_cloud_metadata() && !blocked_metadata);
+        if is_stricter && self.assigned.epoch() == epoch {
             self.save();
             if let Err(error) = self.node.statuses.sync_assignments() {
                 tracing::warn!(%error, "cannot sync the task assignments to disk");

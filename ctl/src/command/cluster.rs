@@ -58,12 +58,22 @@ enum Role {
     Manager,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+enum CloudMetadata {
+    Block,
+    Allow,
+}
+
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Update {
     /// Require the unlock key to start a stopped manager
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
+    /// Block or allow access from containers and builds to the metadata services of cloud
+    /// providers, such as 169.254.169.254
+    #[arg(long, value_name = "block|allow", hide_possible_values = true)]
+    cloud_metadata: Option<CloudMetadata>,
     /// Encrypt container traffic between nodes with WireGuard, which needs UDP port 2378
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new())]
     encryption: Option<bool>,
@@ -166,6 +176,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
         fencing_lease: command.fencing_lease,
         rebalance: command.rebalance,
         rebalance_interval: command.rebalance_interval,
+        block_cloud_metadata: command.cloud_metadata.map(|access| access == CloudMetadata::Block),
     };
     let response = client.control.update_cluster(request).await?.into_inner();
     show(&response.spec.unwrap_or_default())?;
@@ -181,6 +192,8 @@ fn show(spec: &ClusterSpec) -> anyhow::Result<()> {
         format!("{:?}", std_duration(time.as_ref().unwrap_or(&ProtoDuration::default())))
     };
     output::line(format!("autolock: {}", spec.autolock))?;
+    let metadata = if spec.block_cloud_metadata { "block" } else { "allow" };
+    output::line(format!("cloud-metadata: {metadata}"))?;
     output::line(format!("node-down-after: {}", time(&spec.node_down_after)))?;
     output::line(format!("cert-expiry: {}", time(&spec.certificate_validity)))?;
     output::line(format!("fencing-lease: {}", time(&spec.fencing_lease)))?;

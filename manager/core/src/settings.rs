@@ -40,6 +40,8 @@ pub struct Settings {
     pub rebalance: bool,
     /// Minimum interval between rebalancing moves.
     pub rebalance_interval: Duration,
+    /// Whether containers and builds are denied access to cloud metadata services.
+    pub block_cloud_metadata: bool,
 }
 
 /// Error returned when a setting is out of range.
@@ -72,6 +74,7 @@ impl Settings {
             autolock: spec.autolock,
             rebalance: spec.rebalance,
             rebalance_interval: or(&spec.rebalance_interval, REBALANCE_INTERVAL),
+            block_cloud_metadata: spec.block_cloud_metadata,
         }
     }
 
@@ -85,6 +88,7 @@ impl Settings {
             autolock: self.autolock,
             rebalance: self.rebalance,
             rebalance_interval: Some(proto_duration(self.rebalance_interval)),
+            block_cloud_metadata: self.block_cloud_metadata,
         }
     }
 

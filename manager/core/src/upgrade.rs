@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{ClusterVersions, NodeRole};
+use shoal_proto::{Feature, PROTOCOL_VERSION};
 
 use crate::clock_random::Context;
+use crate::settings::Settings;
 use crate::store::{Changes, Node, Store};
 
 /// Error returned when a node's version does not fit the cluster.
@@ -37,6 +38,18 @@ pub enum VersionError {
         /// The node's protocol version.
         found: u32,
     },
+    /// Nodes would let their containers reach cloud metadata services.
+    #[error(
+        "cannot block cloud metadata, because these nodes would ignore the setting: {0}; upgrade \
+         Shoal on them, or remove them"
+    )]
+    CannotBlockMetadata(String),
+    /// The node would ignore that the cluster blocks cloud metadata services.
+    #[error(
+        "the cluster blocks cloud metadata, which this node's version would ignore; upgrade Shoal \
+         on the node, or run \"ctl cluster update --cloud-metadata allow\""
+    )]
+    IgnoresMetadataBlock,
 }
 
 /// Returns the cluster's protocol version, or 0 before the cluster is bootstrapped.
@@ -49,8 +62,8 @@ pub fn cluster_protocol(store: &Store) -> u32 {
 ///
 /// # Errors
 ///
-/// Returns an error if the node is more than one version behind or ahead, or would be a
-/// manager that lacks active features.
+/// Returns an error if the node is more than one version behind or ahead, would be a manager
+/// that lacks active features, or would ignore a security setting.
 pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), VersionError> {
     let cluster = cluster_protocol(store);
     let needed = cluster.saturating_sub(u32::from(role == NodeRole::Worker));
@@ -61,7 +74,28 @@ pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), Versi
     if found > PROTOCOL_VERSION + 1 {
         return Err(VersionError::TooNew { found });
     }
+    if Settings::from_store(store).block_cloud_metadata
+        && !Feature::CloudMetadataBlocking.is_in(found)
+    {
+        return Err(VersionError::IgnoresMetadataBlock);
+    }
     Ok(())
+}
+
+/// Checks that every node can block cloud metadata services, including the nodes that are down.
+///
+/// # Errors
+///
+/// Returns an error that names the first few nodes that cannot.
+pub fn check_metadata_blocking(store: &Store) -> Result<(), VersionError> {
+    const MAX_NAMES: usize = 10;
+    let is_active = |protocol| Feature::CloudMetadataBlocking.is_in(protocol);
+    let outdated = store.nodes().filter(|node| !is_active(node.description.protocol));
+    let names: Vec<&str> = outdated.map(|node| node.spec.name.as_str()).take(MAX_NAMES).collect();
+    match names.is_empty() {
+        true => Ok(()),
+        false => Err(VersionError::CannotBlockMetadata(names.join(", "))),
+    }
 }
 
 /// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also
@@ -151,6 +185,23 @@ mod tests {
         };
         assert_eq!(admitted(NodeRole::Worker), [own - 1, own, own + 1]);
         assert_eq!(admitted(NodeRole::Manager), [own, own + 1]);
+    }
+
+    #[test]
+    fn old_worker_and_metadata_blocking_exclude_each_other() {
+        let (mut cluster, mut worker) = (cluster_at(10), node(2));
+        worker.description.protocol = 9;
+        cluster.put(manager(1, 10));
+        assert_eq!(check_metadata_blocking(&cluster.store), Ok(()));
+        cluster.put(worker);
+        let refusal = VersionError::CannotBlockMetadata("node-2".to_owned());
+        assert_eq!(check_metadata_blocking(&cluster.store), Err(refusal));
+
+        let mut blocking = (**cluster.store.cluster().unwrap()).clone();
+        blocking.state.spec.get_or_insert_default().block_cloud_metadata = true;
+        cluster.put(blocking);
+        let joins = [9, 10].map(|found| check_node(&cluster.store, found, NodeRole::Worker));
+        assert_eq!(joins, [Err(VersionError::IgnoresMetadataBlock), Ok(())]);
     }
 
     #[test]

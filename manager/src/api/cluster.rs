@@ -7,6 +7,7 @@ use shoal_core::encryption::{self, EncryptionError};
 use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
 use shoal_core::store::{Cluster, Store};
+use shoal_core::upgrade::check_metadata_blocking;
 use shoal_proto::api::time::{proto_duration, std_duration};
 use shoal_proto::v1::{
     BackupPart, ClusterState, GetClusterResponse, GetUnlockKeyResponse, RootCa, RotateCaRequest,
@@ -99,6 +100,12 @@ impl Api {
                 set(&mut settings.rebalance_interval, &request.rebalance_interval);
                 settings.autolock = request.autolock.unwrap_or(settings.autolock);
                 settings.rebalance = request.rebalance.unwrap_or(settings.rebalance);
+                if request.block_cloud_metadata == Some(true) {
+                    check_metadata_blocking(store)
+                        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                }
+                settings.block_cloud_metadata =
+                    request.block_cloud_metadata.unwrap_or(settings.block_cloud_metadata);
                 settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;
                 state.spec = Some(settings.spec());
                 if let Some(on) = request.encryption {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use reqwest::Url;
@@ -190,19 +190,10 @@ fn is_node_address(address: IpAddr) -> bool {
     super::route_lookup::is_local(address).unwrap_or(true)
 }
 
-/// Cloud metadata endpoints other than 169.254.169.254.
-const METADATA: [IpAddr; 5] = [
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)), // Alibaba
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),   // Azure
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),     // Oracle
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)), // Amazon
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)), // Google
-];
-
 /// Returns whether `address` is loopback, unspecified, link-local or a cloud metadata endpoint.
 fn is_host_local(address: IpAddr) -> bool {
     match address.to_canonical() {
-        address if METADATA.contains(&address) => true,
+        address if shoal_proto::net::cloud_metadata::ADDRESSES.contains(&address) => true,
         IpAddr::V4(address) => {
             // All of 0.0.0.0/8 means "this host" (RFC 1122, 3.2.1.3).
             address.is_loopback() || address.is_link_local() || address.octets()[0] == 0

@@ -33,6 +33,8 @@ pub struct Desired {
     pub encryption: Option<super::encryption::Encryption>,
     /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
     pub http_backends: Option<BTreeSet<SocketAddrV4>>,
+    /// Whether containers are denied access to cloud metadata services, except for DNS.
+    pub block_cloud_metadata: bool,
 }
 
 /// Overlay peers and the routes to their containers.

@@ -53,6 +53,8 @@ pub(crate) struct FirewallModel {
     /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
     /// Its seccomp profile allows only TCP, so the rules need to match only SYN segments.
     pub(crate) http_backends: Option<BTreeSet<SocketAddrV4>>,
+    /// Whether containers are denied access to cloud metadata services, except for DNS.
+    pub(crate) block_cloud_metadata: bool,
 }
 
 /// Observed state of the host and its peers.
@@ -338,7 +340,14 @@ impl FirewallModel {
                 Family::V4 => backends.clone(),
                 Family::V6 => BTreeSet::new(),
             }),
+            block_cloud_metadata: desired.block_cloud_metadata,
         }
+    }
+
+    /// Returns the cloud metadata addresses of this family that containers must not reach.
+    pub(crate) fn blocked_metadata(&self) -> impl Iterator<Item = IpAddr> {
+        let all = shoal_proto::net::cloud_metadata::ADDRESSES.into_iter();
+        all.filter(|address| self.block_cloud_metadata && self.family.has(*address))
     }
 
     /// Returns the host ports that the proxy has bound and the rules forward, on any address.

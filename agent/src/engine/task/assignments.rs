@@ -77,6 +77,12 @@ impl Assigned {
         &self.peers
     }
 
+    /// Returns whether containers must not reach cloud metadata services. Every peer carries the
+    /// cluster's setting.
+    pub(crate) fn blocks_cloud_metadata(&self) -> bool {
+        self.peers.values().next().is_some_and(|peer| peer.block_cloud_metadata)
+    }
+
     pub(crate) fn update(&mut self, assignments: Assignments) {
         if assignments.full {
             *self = Self { epoch: assignments.epoch, ..Self::default() };

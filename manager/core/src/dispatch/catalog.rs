@@ -19,6 +19,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, PublishMode, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
+use crate::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
 pub(crate) use entries::{Entries, Entry};
@@ -158,9 +159,10 @@ impl Catalog {
                 {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
-                // Every peer carries the encryption setting.
+                // Every peer carries the settings for encryption and cloud metadata.
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
-                    if old.state.encryption != new.state.encryption =>
+                    if old.state.encryption != new.state.encryption
+                        || old.state.spec != new.state.spec =>
                 {
                     touched.extend(store.nodes().map(|node| Key::Node(node.id)));
                 }
@@ -500,13 +502,13 @@ fn is_down(node: &Node) -> bool {
 fn peer(store: &Store, node: &Node) -> Peer {
     let encryption = crate::encryption::peer(store, node);
     let address = node.status.address.clone();
-    let host_addresses = node.status.host_addresses.clone();
     Peer {
         node_id: node.id.to_string(),
         address,
-        host_addresses,
+        host_addresses: node.status.host_addresses.clone(),
         heartbeat_expired: is_down(node),
         encryption,
+        block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
     }
 }
 

@@ -2,6 +2,7 @@
 //! the nftables ruleset in the same order. Each nftables map becomes a chain of comparisons that
 //! only relevant packets traverse.
 
+mod cloud_metadata;
 mod filter;
 mod nat;
 
@@ -43,6 +44,7 @@ impl Rules {
         if view.family == Family::V6 {
             builder.untrack_auth_header();
         }
+        builder.block_cloud_metadata();
         builder.drop_forged_icmp_errors();
         builder.input();
         builder.idle_ports();

@@ -2,6 +2,7 @@
 //! per-packet cost does not grow with the number of services.
 
 mod chains;
+mod cloud_metadata;
 mod load_balance;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -380,6 +381,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("MARKED", &format!("{:#x}", conntrack_marks::MARK))
         .replace("MASK", &format!("{:#x}", conntrack_marks::MARK_MASK));
     text.push_str(&chains);
+    cloud_metadata::append(&mut text, names, view);
     confine_ingress_proxy(&mut text, view);
     text.push_str("}\n");
     let template = family.expand(&text);

@@ -60,6 +60,7 @@ impl Assigned {
                 .filter_map(|allocated| self::address(&allocated.address))
                 .collect(),
             http_backends: self.http_backends(),
+            block_cloud_metadata: self.blocks_cloud_metadata(),
             overlay: address.map(|address| self.overlay(&placed, own, address, &nodes)),
             encryption: self.encryption(own, &nodes),
         }

@@ -13,7 +13,10 @@ const BADGES = {
   [EncryptionMode.ON]: { tone: "good", label: "Encrypted" },
 } as const;
 
-/** Shows whether traffic between nodes is encrypted, and which nodes hold up a change. */
+/**
+ * Shows whether traffic between nodes is encrypted, which nodes hold up a change, and whether
+ * containers can reach cloud metadata services.
+ */
 export function Encryption() {
   const { data } = useQuery((options) => api.control.getCluster({}, options), [], {
     intervalMs: POLL_INTERVAL_MS,
@@ -28,6 +31,9 @@ export function Encryption() {
       <Properties>
         <Property name="Traffic between nodes">
           {data?.encryption && <Badge {...BADGES[data.encryption.mode]} />}
+        </Property>
+        <Property name="Cloud metadata">
+          {data?.spec && (data.spec.blockCloudMetadata ? "Blocked" : "Allowed")}
         </Property>
       </Properties>
     </>

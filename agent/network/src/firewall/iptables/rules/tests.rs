@@ -56,6 +56,7 @@ fn view(networks: Vec<Subnet>) -> FirewallModel {
         source_ports: SourcePorts::default(),
         targets: BTreeSet::new(),
         http_backends: None,
+        block_cloud_metadata: false,
     }
 }
 

@@ -112,6 +112,7 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         containers: vec![container("task1", &[(1, 11)])],
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     }
 }
@@ -176,6 +177,7 @@ fn generates_rules_for_one_network() {
         overlay: None,
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "one_network.nft");
@@ -204,6 +206,7 @@ fn dual_stack_network_adds_ipv6_table() {
         overlay: Some(overlay),
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
@@ -221,6 +224,7 @@ fn isolates_networks() {
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 13), (2, 13)])],
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "two_networks.nft");
@@ -333,6 +337,7 @@ fn published_ports_prefer_local_endpoints() {
         containers: vec![container("task1", &[(1, 11)])],
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "published_ports.nft");
@@ -351,6 +356,7 @@ fn routes_replies_through_forwarding_node() {
         containers: Vec::new(),
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
@@ -375,6 +381,7 @@ fn vip_targets_endpoints_on_same_network() {
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     assert_rules(&desired, "service_vip.nft");
@@ -395,6 +402,7 @@ fn omits_rules_without_endpoints() {
         containers: Vec::new(),
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
@@ -481,6 +489,7 @@ fn declares_chains_before_maps() {
         containers: Vec::new(),
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     let script = rules(&desired);
@@ -552,6 +561,7 @@ fn script_is_independent_of_input_order() {
         ],
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: BTreeSet::new(),
     };
     let mut second = first.clone();

@@ -81,6 +81,7 @@ fn desired() -> Desired {
         encryption: None,
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: Default::default(),
         overlay: None,
         networks: vec![network("front", 1), network("back", 2), network("other", 3)],
@@ -382,6 +383,7 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
         overlay: None,
         remote_containers: Vec::new(),
         http_backends: None,
+        block_cloud_metadata: false,
         allocated: Default::default(),
     };
     let mut request = query("many", RecordType::A);
