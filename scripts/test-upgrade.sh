@@ -27,4 +27,4 @@ else
     fi
 fi
 say "upgrading from $("$old/agent" --version) in $old"
-SHOAL_UPGRADE_FROM=$old scripts/test.sh --ignored upgrade::rolling::
+SHOAL_UPGRADE_FROM=$old scripts/test.sh --ignored upgrade::rolling:: upgrade::inactive_features::

@@ -79,6 +79,8 @@ struct Shared {
     credentials: Credentials,
     /// Serializes a deployer's writes, so that concurrent writes cannot each use the same quota.
     deployer_queues: [Semaphore; DEPLOYER_QUEUES],
+    /// Orders the writes to existing tokens. See [`Api::change_token`].
+    token_writes: Semaphore,
 }
 
 impl Api {
@@ -102,6 +104,7 @@ impl Api {
                 join,
                 credentials,
                 deployer_queues: std::array::from_fn(|_| Semaphore::new(1)),
+                token_writes: Semaphore::new(1),
             }),
             user: None,
         }
@@ -170,6 +173,16 @@ impl Api {
         }
         shoal_core::deploy::join_labeled_stack(store, context, changes)
             .map_err(error::deploy_status)
+    }
+
+    /// Runs [`Self::change`] after the earlier writes to tokens. Otherwise, the holder of a token
+    /// could make its revocation fail with conflicts by logging in continuously.
+    async fn change_token<T>(
+        &self,
+        decide: impl Fn(&Store, &mut Context<'_>, &mut Changes) -> Result<T, Status>,
+    ) -> Result<(T, Store), Status> {
+        let _permit = self.shared.token_writes.acquire().await;
+        self.change(decide).await
     }
 
     /// Runs `decide` on the latest state and commits its changes, retrying on conflicts.

@@ -1,10 +1,11 @@
 //! Enforces a user's permissions on the manager that receives the call, wherever it is served.
 //!
 //! The rules are in [`shoal_core::access`]. This module applies them to gRPC bodies, ends the calls
-//! of revoked and expired tokens, and records audit events.
+//! of revoked and expired tokens and sessions, and records audit events.
 
 mod audit;
 mod body;
+mod session;
 mod subject;
 mod token;
 
@@ -22,7 +23,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::audit::AuditLog;
+use self::session::Sessions;
 use self::subject::Subject;
+pub use self::token::TokenClient;
 use crate::api::error::{denied_status, not_found};
 use crate::leader_proxy::{LeaderProxy, MAX_REQUEST};
 use crate::linearizable_read::barrier;
@@ -33,11 +36,12 @@ use crate::raft::Raft;
 pub struct Gate {
     raft: Raft,
     audit: AuditLog,
+    sessions: Sessions,
 }
 
 impl Gate {
     pub(crate) fn new(raft: Raft, leader: LeaderProxy) -> Self {
-        Self { raft, audit: AuditLog::new(leader) }
+        Self { raft, audit: AuditLog::new(leader.clone()), sessions: Sessions::new(leader) }
     }
 
     /// Serves a call with `next`, within the permissions of `user`.
@@ -86,7 +90,7 @@ impl Gate {
         let is_read = method.role == UserRole::Viewer;
         if user.token.is_some() && !is_read {
             // A manager that is cut off from the leader may have missed a revocation.
-            token::check_current(&barrier(&self.raft).await?, user)?;
+            self.check_current(&barrier(&self.raft).await?, user)?;
         }
         let mut visibility = if user.is_admin() { Visibility::Full } else { Visibility::Redacted };
         if is_audited || (is_deployer && !head.uri.path().starts_with("/grpc.")) {

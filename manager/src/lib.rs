@@ -30,6 +30,6 @@ mod transport;
 pub use api::NodeInfo;
 pub use api::error::not_found;
 pub use bootstrap::{Bootstrap, BootstrapNode};
-pub use gate::Gate;
+pub use gate::{Gate, TokenClient};
 pub use leader_proxy::LeaderProxy;
 pub use manager::{Manager, ManagerConfig};

@@ -9,6 +9,7 @@ mod remote_ctl;
 mod requests;
 mod roles;
 mod round_trips;
+pub(crate) mod sessions;
 mod stack_history;
 mod stack_source;
 mod watch;

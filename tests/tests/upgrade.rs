@@ -1,5 +1,6 @@
 //! Upgrades: restart announcements, mixed versions, and data that another release has written.
 
+mod inactive_features;
 mod rolling;
 mod stored_data;
 

@@ -7,12 +7,14 @@
 mod assets;
 mod gateway;
 mod login;
+mod login_links;
 mod origin;
 mod session;
 #[cfg(test)]
 mod tests;
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::DefaultBodyLimit;
@@ -24,7 +26,8 @@ use hyper_util::service::TowerToHyperService;
 use shoal_rpc::client::Transport;
 use tokio::net::TcpListener;
 
-pub use self::login::LoginLinks;
+pub use self::login::TokenSessions;
+pub use self::login_links::LoginLinks;
 
 const MAX_LOGIN_BYTES: usize = 4096;
 /// Delay after a failed `accept`, which usually means that no file descriptor is free.
@@ -33,8 +36,8 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How users log in.
 #[derive(Clone)]
 pub enum Access {
-    /// With an API token, over HTTPS. Each call carries the user's token.
-    Token,
+    /// With an API token, over HTTPS. Each call carries the token of the user's session.
+    Token(Arc<dyn TokenSessions>),
     /// With a one-time link, over HTTP on loopback. Calls have the permissions of the transport.
     Link(LoginLinks),
 }

@@ -53,7 +53,7 @@ fn check(access: &Access, request: &Request) -> Option<Origin> {
     let headers = request.headers();
     let host = || Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok();
     let authority = request.uri().authority().cloned().or_else(host)?;
-    let is_https = matches!(access, Access::Token);
+    let is_https = matches!(access, Access::Token(_));
     // DNS rebinding gives a website a name for this server. Over HTTPS, the certificate prevents it.
     if !is_https && !matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]") {
         return None;

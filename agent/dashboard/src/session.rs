@@ -2,7 +2,9 @@
 //!
 //! Browsers send a cookie to every port of a host, including ports that containers publish. The
 //! cookie is therefore encrypted, with a key that only the dashboard's origin can read from its
-//! local storage. The server keeps neither part, so a session survives an agent restart.
+//! local storage. It holds the credential of one session, never an API token.
+
+use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use http::{HeaderMap, header};
@@ -10,8 +12,6 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::rand::{SystemRandom, generate};
 
 use crate::origin::Origin;
-
-const MAX_AGE_SECONDS: u32 = 7 * 24 * 3600;
 
 /// Returns 256 random bits as URL-safe text, or `None` if the system has no randomness.
 pub(crate) fn random_text() -> Option<String> {
@@ -32,18 +32,22 @@ fn cookie_name(origin: &Origin) -> String {
     format!("{prefix}shoal-{}", origin.authority.port_u16().unwrap_or_default())
 }
 
-fn set_cookie(origin: &Origin, value: &str, max_age: u32) -> String {
+fn set_cookie(origin: &Origin, value: &str, max_age: u64) -> String {
     let secure = if origin.is_https { "; Secure" } else { "" };
     let name = cookie_name(origin);
     format!("{name}={value}; Path=/; Max-Age={max_age}; HttpOnly; SameSite=Strict{secure}")
 }
 
-/// Returns a `Set-Cookie` value that holds `credential`, and the key for it.
-pub(crate) fn start(origin: &Origin, credential: String) -> Option<(String, String)> {
+/// Returns a `Set-Cookie` value that holds `credential` for `lifetime`, and the key for it.
+pub(crate) fn start(
+    origin: &Origin,
+    credential: String,
+    lifetime: Duration,
+) -> Option<(String, String)> {
     let key = random_text()?;
     let ((cipher, nonce), mut sealed) = (cipher(&key)?, credential.into_bytes());
     cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).ok()?;
-    Some((set_cookie(origin, &BASE64_URL_SAFE_NO_PAD.encode(sealed), MAX_AGE_SECONDS), key))
+    Some((set_cookie(origin, &BASE64_URL_SAFE_NO_PAD.encode(sealed), lifetime.as_secs()), key))
 }
 
 /// Returns a `Set-Cookie` value that deletes the cookie.

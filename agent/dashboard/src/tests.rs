@@ -2,7 +2,9 @@
 
 use axum::body::{Body, to_bytes};
 use axum::response::Response;
-use http::{Request, StatusCode};
+use http::{Extensions, Request, StatusCode};
+use shoal_proto::TokenId;
+use shoal_rpc::auth::BearerToken;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
@@ -18,6 +20,19 @@ fn dashboard(access: Access) -> Router {
         std::future::ready(Err(Status::aborted(names.join(" "))))
     });
     router(api, access)
+}
+
+struct NoSessions;
+
+#[tonic::async_trait]
+impl TokenSessions for NoSessions {
+    async fn start(&self, _: &str, _: Extensions) -> Result<(BearerToken, Duration), Status> {
+        Err(Status::unauthenticated(""))
+    }
+
+    async fn end(&self, _: &BearerToken, _: Extensions) -> Result<(), Status> {
+        Ok(())
+    }
 }
 
 async fn send(
@@ -58,12 +73,41 @@ async fn a_link_logs_in_once_and_a_call_needs_both_cookie_and_key() {
     assert_eq!(call(&[cookie, key, ("shoal-user", "root")]).await.message(), "content-type te");
 
     let origin = origin::Origin { is_https: false, authority: OWN[0].1.parse().unwrap() };
-    let forged = session::start(&origin, "guess".to_owned()).unwrap();
+    let forged = session::start(&origin, "guess".to_owned(), Duration::MAX).unwrap();
     for headers in [&[][..], &[cookie], &[key], &[("cookie", &forged.0), (key.0, &forged.1)]] {
         assert_eq!(call(headers).await.code(), Code::Unauthenticated);
     }
     send(&dashboard, "POST", "/api/logout", &[OWN, [cookie, key]].concat(), "").await;
     assert_eq!(call(&[cookie, key]).await.code(), Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn logout_ends_the_streams_of_a_link_session() {
+    let links = LoginLinks::default();
+    let (session, _) = links.redeem(links.issue().unwrap().split_once('=').unwrap().1).unwrap();
+    let endless = Transport::from_fn(|_| {
+        let body = Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, Status>>());
+        std::future::ready(Ok(Response::new(tonic::body::Body::new(body))))
+    });
+    let response = links.api_for(&session, endless).unwrap().send(Request::default()).await;
+    links.end(&session);
+    assert!(to_bytes(Body::new(response.into_body()), 1).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_cookie_that_holds_an_api_token_is_rejected() {
+    let dashboard = dashboard(Access::Token(Arc::new(NoSessions)));
+    let origin = origin::Origin { is_https: true, authority: OWN[0].1.parse().unwrap() };
+    let token = BearerToken::new("0a".repeat(32), TokenId::from_random(7), [1, 2]);
+    for (token, code) in
+        [(token.new_session([3, 4]), Code::Aborted), (token, Code::Unauthenticated)]
+    {
+        let (cookie, key) = session::start(&origin, token.to_string(), Duration::MAX).unwrap();
+        let own = ("origin", "https://127.0.0.1:7000");
+        let headers = [OWN[0], own, ("cookie", &cookie), ("shoal-session-key", &key)];
+        let response = send(&dashboard, "POST", CALL, &headers, "").await;
+        assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), code);
+    }
 }
 
 #[tokio::test]
@@ -84,7 +128,7 @@ async fn other_origins_and_hosts_are_rejected() {
 
 #[tokio::test]
 async fn views_get_the_application_with_a_content_security_policy() {
-    let dashboard = dashboard(Access::Token);
+    let dashboard = dashboard(Access::Token(Arc::new(NoSessions)));
     let page =
         send(&dashboard, "GET", "/stacks/shop", &[OWN[0], ("accept-encoding", "br, gzip")], "")
             .await;

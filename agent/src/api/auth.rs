@@ -2,7 +2,7 @@
 
 use http::Request;
 use shoal_proto::v1::{Author, UserRole};
-use shoal_rpc::auth::{Members, Principal, User};
+use shoal_rpc::auth::{LOCAL_ADDRESS, Members, Principal, User};
 use shoal_rpc::identity::NodeIdentity;
 use tonic::Status;
 use tonic::transport::server::UdsConnectInfo;
@@ -15,7 +15,8 @@ use crate::host::user;
 pub(crate) fn local_user<B>(request: &Request<B>, node_name: &str) -> Principal {
     let peer = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred);
     let user = peer.map(|peer| user::of_process(peer.uid(), peer.pid()));
-    let author = Author { user: user.unwrap_or_default(), node: node_name.to_owned() };
+    let (node, address) = (node_name.to_owned(), LOCAL_ADDRESS.to_owned());
+    let author = Author { user: user.unwrap_or_default(), node, address };
     Principal::User(User::new(author, UserRole::Admin))
 }
 

@@ -1,10 +1,13 @@
 //! The entry point for all calls by users, whichever listener or front end received them.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use http::{HeaderMap, Request, Response};
-use shoal_manager::Gate;
+use shoal_manager::{Gate, TokenClient};
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{ErrorReason, UserRole};
-use shoal_rpc::auth::{Principal, authorize};
+use shoal_rpc::auth::{BearerToken, Principal, authorize};
 use shoal_rpc::client::Transport;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
@@ -56,16 +59,39 @@ impl UserApi {
         Transport::from_fn(move |request| api.clone().serve(principal.clone(), request))
     }
 
-    /// Returns the whole API for clients that send a bearer token.
-    pub(crate) fn bearer(&self) -> Transport {
+    /// Returns the whole API for a client at `address` that sends a bearer token.
+    pub(crate) fn bearer(&self, address: IpAddr) -> Transport {
         let api = self.clone();
         Transport::from_fn(move |request| {
             let (api, (head, body)) = (api.clone(), request.into_parts());
             api.metrics().start(head.uri.path()).measure(async move {
-                let user = api.gate().await?.authenticate(&head.headers, &api.node_name).await?;
+                let user =
+                    api.gate().await?.authenticate(&head.headers, api.client(address)).await?;
                 api.check_and_route(Principal::User(user), Request::from_parts(head, body)).await
             })
         })
+    }
+
+    /// Starts a dashboard session. See [`Gate::log_in`].
+    pub(crate) async fn log_in(
+        &self,
+        secret: &str,
+        address: IpAddr,
+    ) -> Result<(BearerToken, Duration), Status> {
+        self.gate().await?.log_in(secret, self.client(address)).await
+    }
+
+    /// Ends a dashboard session. See [`Gate::log_out`].
+    pub(crate) async fn log_out(
+        &self,
+        session: &BearerToken,
+        address: IpAddr,
+    ) -> Result<(), Status> {
+        self.gate().await?.log_out(session, self.client(address)).await
+    }
+
+    fn client(&self, address: IpAddr) -> TokenClient<'_> {
+        TokenClient { node: &self.node_name, address }
     }
 
     /// Returns whether `headers` carry a token that this manager knows to be valid.

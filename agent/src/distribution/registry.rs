@@ -79,7 +79,7 @@ struct RequestContext<'a> {
     registry: &'a Registry,
     manager: &'a Arc<RunningManager>,
     user: User,
-    is_local: bool,
+    caller: Caller,
     /// Whether the request must be served without consulting other managers.
     no_forward: bool,
 }
@@ -136,9 +136,8 @@ impl Registry {
                 Caller::Local | Caller::External(..) => RegistryError::PullOnly(user.name),
             });
         }
-        let (is_local, no_forward) =
-            (caller == Caller::Local, forward::is_no_forward(&request, caller));
-        let call = RequestContext { registry: self, manager: &manager, user, is_local, no_forward };
+        let no_forward = forward::is_no_forward(&request, caller);
+        let call = RequestContext { registry: self, manager: &manager, user, caller, no_forward };
         call.dispatch(route, request).await
     }
 

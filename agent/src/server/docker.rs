@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use shoal_proto::spec::docker_socket::FILE_NAME;
 use shoal_proto::v1::{Author, UserRole};
-use shoal_rpc::auth::{Principal, User};
+use shoal_rpc::auth::{LOCAL_ADDRESS, Principal, User};
 use shoal_rpc::client::Transport;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
@@ -92,7 +92,8 @@ impl DockerServer {
 }
 
 fn transport(node: &Node, api: &UserApi, user: String, role: UserRole) -> Transport {
-    api.transport(Principal::User(User::new(Author { user, node: node.name.clone() }, role)))
+    let author = Author { user, node: node.name.clone(), address: LOCAL_ADDRESS.to_owned() };
+    api.transport(Principal::User(User::new(author, role)))
 }
 
 /// Serves a container's socket, if it has one, until the container exits.

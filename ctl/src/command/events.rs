@@ -41,7 +41,7 @@ const REORDER_WINDOW: Duration = Duration::from_millis(150);
          task=, stack=, node=,\n\
          network=, secret= and config= with a name or ID prefix, label=NAME[=VALUE] for \
          containers,\n\
-         scope=local|swarm, by=USER, from=NODE\n\
+         scope=local|swarm, by=USER, from=NODE, address=IP|local\n\
          \n\
          Examples:\n  ctl events --since 1h --until 0s\n  ctl events --filter service=shop_web \
          --filter event=die\n  ctl events --filter container=web\n  ctl events --since 1h \

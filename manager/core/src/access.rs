@@ -18,6 +18,7 @@ mod image;
 mod quota;
 mod redact;
 mod request;
+pub mod session;
 mod spec;
 pub mod target;
 pub mod token;

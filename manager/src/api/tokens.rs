@@ -59,6 +59,7 @@ impl Tokens for Api {
                 created_by: self.author().map(|author| author.user.clone()).unwrap_or_default(),
                 hash: secret.hash(),
                 is_legacy: token::is_legacy_cluster(store),
+                sessions: Vec::new(),
             };
             changes.create(context, token.with_legacy_grants());
             Ok(secret)
@@ -83,7 +84,7 @@ impl Tokens for Api {
         request: Request<v1::UpdateTokenRequest>,
     ) -> Result<Response<v1::UpdateTokenResponse>, Status> {
         let request = request.into_inner();
-        let updated = self.change(|store, context, changes| {
+        let updated = self.change_token(|store, context, changes| {
             let old = token::find(store, &request.token).map_err(not_found)?;
             let new = token::with_grants(store, old, &request.add_grants, &request.remove_grants);
             changes.update(context, new.map_err(invalid)?);
@@ -99,7 +100,7 @@ impl Tokens for Api {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let name = request.into_inner().token;
-        let revoked = self.change(|store, _, changes| {
+        let revoked = self.change_token(|store, _, changes| {
             let token = token::find(store, &name).map_err(not_found)?;
             changes.delete(&Object::Token(Arc::clone(token)));
             Ok(v1::RevokeTokenResponse {})
@@ -117,7 +118,10 @@ impl Tokens for Api {
         Ok(Response::new(v1::WhoAmIResponse {
             name: user.author.user,
             access: Some(user.access),
-            expires_at: user.token.and_then(|id| store.token(id)?.expires_at),
+            expires_at: match user.session {
+                Some(session) => session.expires_at,
+                None => user.token.and_then(|id| store.token(id)?.expires_at),
+            },
         }))
     }
 }

@@ -1,7 +1,7 @@
 //! Records calls and denials in the cluster's event history and in the agent's log.
 //!
 //! Events are committed in batches, so calls never wait for them. Identical events in a batch are
-//! counted, and each user has a quota per batch.
+//! counted if they also have the same client address, and each user has a quota per batch.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -49,10 +49,18 @@ impl Batch {
             false => api_event(if is_denial { DENIED_ACTION } else { "call" }, "(others)", []),
         };
         let is_same = |other: &HistoryEntry| {
-            (&other.name, &other.attributes) == (&event.name, &event.attributes)
+            (&other.action, &other.name, &other.attributes)
+                == (&event.action, &event.name, &event.attributes)
+                && (!fits || other.author.as_ref() == Some(author))
         };
-        match events.iter().position(|(other, _)| is_same(other)) {
-            Some(index) => events[index].1 += 1,
+        match events.iter_mut().find(|(other, _)| is_same(other)) {
+            Some((other, count)) => {
+                *count += 1;
+                // The events beyond the quota may come from several addresses.
+                if let Some(first) = other.author.as_mut().filter(|first| **first != *author) {
+                    first.address.clear();
+                }
+            }
             None => {
                 let (time, author) = (Some(timestamp(SystemTime::now())), Some(author.clone()));
                 events.push((HistoryEntry { time, author, ..event }, 1));
@@ -93,6 +101,11 @@ impl AuditLog {
             return Ok(());
         }
         Err(Status::resource_exhausted("too many calls with this token; try again in a second"))
+    }
+
+    /// Records the start or the end of a dashboard session. `action` is `login` or `logout`.
+    pub(super) fn record_session(&self, author: &Author, action: &str) {
+        self.record(author, api_event(action, "dashboard", []));
     }
 
     pub(super) fn record_denial(
@@ -146,15 +159,28 @@ fn event(action: &str, method: &str, subject: &Subject, error: &str) -> HistoryE
 }
 
 fn log(event: &HistoryEntry) {
-    let user = event.author.as_ref().map_or("", |author| &author.user);
+    let Author { user, address, .. } = event.author.clone().unwrap_or_default();
     let details: BTreeMap<_, _> =
         event.attributes.iter().map(|one| (&one.name, &one.value)).collect();
-    tracing::info!(user, action = event.action, name = event.name, ?details, "audit");
+    tracing::info!(user, address, action = event.action, name = event.name, ?details, "audit");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_are_kept_apart_within_the_quota() {
+        let mut batch = Batch::default();
+        for number in 0..1000 {
+            let author = Author { address: number.to_string(), ..Author::default() };
+            batch.add(&author, api_event(DENIED_ACTION, "", []));
+        }
+        let authors = batch.into_events().into_iter().filter_map(|event| event.author);
+        let addresses: Vec<String> = authors.map(|author| author.address).collect();
+        assert_eq!(addresses.len(), MAX_DENIALS + 1);
+        assert_eq!((&*addresses[1], &*addresses[MAX_DENIALS]), ("1", ""));
+    }
 
     #[test]
     fn flood_of_denials_is_counted_and_displaces_no_other_event() {

@@ -1,75 +1,164 @@
-//! Authenticates bearer tokens, and detects their revocation and expiry.
+//! Authenticates bearer tokens and their sessions, and detects their revocation and expiry.
 
 use std::future::pending;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use shoal_core::access::session;
 use shoal_core::store::{Store, Token};
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::Author;
+use shoal_proto::v1::{Author, TokenSession};
 use shoal_rpc::auth::{BearerToken, InvalidToken, User};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{Gate, Subject};
 
-/// How long to wait for an unknown token, which the leader may just have created.
+/// How long to wait for an unknown token or session, which the leader may just have created.
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The sender of a request with a token.
+#[derive(Debug, Clone, Copy)]
+pub struct TokenClient<'a> {
+    /// Name of this node, which received the request.
+    pub node: &'a str,
+    /// The peer address of the client's connection.
+    pub address: IpAddr,
+}
+
+impl TokenClient<'_> {
+    fn author(self, user: String) -> Author {
+        Author {
+            user,
+            node: self.node.to_owned(),
+            address: self.address.to_canonical().to_string(),
+        }
+    }
+}
+
 impl Gate {
-    /// Returns the user whose token is in `headers`. `node` is the name of this node.
+    /// Returns the user whose token is in `headers`.
     ///
     /// # Errors
     /// Returns `Unauthenticated` if the token is missing, unknown, revoked or expired.
-    pub async fn authenticate(&self, headers: &HeaderMap, node: &str) -> Result<User, Status> {
-        let author = |user: String| Author { user, node: node.to_owned() };
-        let bearer = bearer_token(headers)?;
-        if self.raft.store().token(bearer.id()).is_none() {
-            let replicated = self.raft.store_until(|store| store.token(bearer.id()).is_some());
-            let _ = tokio::time::timeout(REPLICATION_TIMEOUT, replicated).await;
+    pub async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        client: TokenClient<'_>,
+    ) -> Result<User, Status> {
+        let user = self.identify(&bearer_token(headers)?, client).await;
+        user.inspect_err(|status| self.record_rejection(client, "", status))
+    }
+
+    /// Returns the user of a token or session, without recording an event.
+    pub(super) async fn identify(
+        &self,
+        bearer: &BearerToken,
+        client: TokenClient<'_>,
+    ) -> Result<User, Status> {
+        let is_known = |store: &Store| {
+            store.token(bearer.id()).is_some_and(|token| {
+                !bearer.is_session() || self.sessions.find(token, &bearer.hash()).is_some()
+            })
+        };
+        if !is_known(&self.raft.store()) {
+            let _ =
+                tokio::time::timeout(REPLICATION_TIMEOUT, self.raft.store_until(is_known)).await;
         }
         let store = self.raft.store();
-        let token = match verify(&store, &bearer) {
-            Ok(token) => token,
-            // Let the client try another manager.
-            Err(_) if store.cluster().is_none() => {
-                return Err(Status::unavailable("this manager is still joining; try again"));
-            }
-            Err(status) => {
-                let anonymous = author("(unauthenticated)".to_owned());
-                self.audit.record_denial(&anonymous, "", &Subject::default(), status.message());
-                return Err(status);
-            }
-        };
-        let author = author(format!("token:{}", token.name));
-        Ok(User { author, access: token.access.clone(), token: Some(token.id) })
+        // Let the client try another manager.
+        if store.cluster().is_none() {
+            return Err(Status::unavailable("this manager is still joining; try again"));
+        }
+        let (token, session) = self.verify(&store, bearer)?;
+        let (author, access) =
+            (client.author(format!("token:{}", token.name)), token.access.clone());
+        Ok(User { author, access, token: Some(token.id), session: session.map(Box::new) })
+    }
+
+    /// Records an audit event if `status` rejects the client's credentials.
+    pub(super) fn record_rejection(&self, client: TokenClient<'_>, method: &str, status: &Status) {
+        if status.code() == Code::Unauthenticated {
+            let anonymous = client.author("(unauthenticated)".to_owned());
+            self.audit.record_denial(&anonymous, method, &Subject::default(), status.message());
+        }
     }
 
     /// Returns whether `headers` carry a valid token, without waiting or recording an event.
     #[must_use]
     pub fn has_valid_token(&self, headers: &HeaderMap) -> bool {
-        bearer_token(headers).is_ok_and(|bearer| verify(&self.raft.store(), &bearer).is_ok())
+        bearer_token(headers).is_ok_and(|bearer| self.verify(&self.raft.store(), &bearer).is_ok())
     }
 
-    /// Waits until the user's token is revoked, changed or expired, and returns the status that ends
-    /// its calls. Never completes for a user without a token.
+    /// Waits until the user's token or session is revoked, changed or expired, and returns the
+    /// status that ends its calls. Never completes for a user without a token.
     pub(super) fn token_end(&self, user: &User) -> impl Future<Output = Status> + Send + use<> {
-        let (raft, user) = (self.raft.clone(), user.clone());
+        let (gate, user) = (self.clone(), user.clone());
         async move {
             let Some(id) = user.token else { return pending().await };
+            let mut local_sessions = gate.sessions.subscribe();
             loop {
-                if let Err(status) = check_current(&raft.store(), &user) {
+                if let Err(status) = gate.check_current(&gate.raft.store(), &user) {
                     return status;
                 }
-                let left = raft.store().token(id).map_or(Duration::ZERO, |token| time_left(token));
-                let changed = raft.store_until(|store| check_current(store, &user).is_err());
-                if let Ok(false) = tokio::time::timeout(left, changed).await {
-                    return Status::unavailable("this manager is shutting down; try again");
+                let left = match &user.session {
+                    Some(session) => session::time_left(session, SystemTime::now()),
+                    None => {
+                        gate.raft.store().token(id).map_or(Duration::ZERO, |one| time_left(one))
+                    }
+                };
+                let has_ended = |store: &Store| gate.check_current(store, &user).is_err();
+                tokio::select! {
+                    changed = tokio::time::timeout(left, gate.raft.store_until(has_ended)) => {
+                        if let Ok(false) = changed {
+                            return Status::unavailable("this manager is shutting down; try again");
+                        }
+                    }
+                    _ = local_sessions.changed(), if user.session.is_some() => {}
                 }
             }
         }
     }
+
+    /// Checks that the user's token and session, if any, are valid and have the permissions that
+    /// the call began with.
+    pub(super) fn check_current(&self, store: &Store, user: &User) -> Result<(), Status> {
+        let Some(id) = user.token else { return Ok(()) };
+        let token = valid(store.token(id))?;
+        if let Some(session) = &user.session {
+            self.valid_session(token, &session.hash)?;
+        }
+        if token.access != user.access {
+            return Err(Status::unavailable("the token's grants have changed; try again"));
+        }
+        Ok(())
+    }
+
+    fn verify<'a>(
+        &self,
+        store: &'a Store,
+        bearer: &BearerToken,
+    ) -> Result<(&'a Arc<Token>, Option<TokenSession>), Status> {
+        // The timing of a comparison of hashes reveals nothing about the key.
+        let (token, hash) = (store.token(bearer.id()), bearer.hash());
+        if !bearer.is_session() {
+            return Ok((valid(token.filter(|token| token.hash == hash))?, None));
+        }
+        let session = self.valid_session(token.ok_or_else(session_ended)?, &hash)?;
+        Ok((valid(token)?, Some(session)))
+    }
+
+    fn valid_session(&self, token: &Token, hash: &[u8]) -> Result<TokenSession, Status> {
+        let found = self.sessions.find(token, hash);
+        let found = found.filter(|found| !session::time_left(found, SystemTime::now()).is_zero());
+        found.ok_or_else(session_ended)
+    }
+}
+
+fn session_ended() -> Status {
+    Status::unauthenticated("the dashboard session has ended; log in again")
 }
 
 fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {
@@ -82,22 +171,8 @@ fn bearer_token(headers: &HeaderMap) -> Result<BearerToken, Status> {
     token.parse().map_err(|error: InvalidToken| Status::unauthenticated(error.to_string()))
 }
 
-fn verify<'a>(store: &'a Store, bearer: &BearerToken) -> Result<&'a Arc<Token>, Status> {
-    // The timing of a comparison of hashes reveals nothing about the key.
-    valid(store.token(bearer.id()).filter(|token| token.hash == bearer.hash()))
-}
-
-/// Checks that the user's token, if any, is valid and has the permissions that the call began with.
-pub(super) fn check_current(store: &Store, user: &User) -> Result<(), Status> {
-    match user.token {
-        Some(id) if valid(store.token(id))?.access != user.access => {
-            Err(Status::unavailable("the token's grants have changed; try again"))
-        }
-        _ => Ok(()),
-    }
-}
-
-fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
+/// Returns `token` unless it is missing or has expired.
+pub(super) fn valid(token: Option<&Arc<Token>>) -> Result<&Arc<Token>, Status> {
     let problem = match token {
         None => "the API token is unknown or was revoked".to_owned(),
         Some(token) if time_left(token).is_zero() => {

@@ -8,7 +8,7 @@ use shoal_proto::v1::HistoryEntry;
 use crate::filter::{Filter, FilterError, passes_filters};
 use crate::{Value, object};
 
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 17] = [
     "type",
     "event",
     "container",
@@ -25,6 +25,7 @@ const KEYS: [&str; 16] = [
     "config",
     "by",
     "from",
+    "address",
 ];
 /// Event types that are local to a node.
 const LOCAL_TYPES: [&str; 3] = ["container", "volume", "image"];
@@ -97,6 +98,7 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "container" => entry.kind == "container" && is_match,
             "by" => author.user == *value,
             "from" => author.node == *value,
+            "address" => author.address == *value,
             "stack" => {
                 let is_of = entry.name.strip_prefix(value.as_str());
                 (entry.kind == "stack" && is_match)
@@ -110,8 +112,9 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
 
 /// Returns an event's name, author and other attributes.
 pub fn attributes(entry: &HistoryEntry) -> impl Iterator<Item = (&str, &String)> {
-    let author =
-        entry.author.iter().flat_map(|author| [("by", &author.user), ("from", &author.node)]);
+    let author = entry.author.iter().flat_map(|author| {
+        [("by", &author.user), ("from", &author.node), ("address", &author.address)]
+    });
     let own = [("name", &entry.name)].into_iter().chain(author);
     // A label must not replace the container's name.
     let others = entry.attributes.iter().filter(|one| one.name != "name" || entry.name.is_empty());
@@ -216,7 +219,11 @@ mod tests {
             id: "abc".to_owned(),
             name: "shop_web.1".to_owned(),
             attributes: vec![attribute("service", "shop_web"), attribute("node", "w1")],
-            author: Some(Author { user: "root".to_owned(), node: "m1".to_owned() }),
+            author: Some(Author {
+                user: "root".to_owned(),
+                node: "m1".to_owned(),
+                address: "::1".to_owned(),
+            }),
             ..HistoryEntry::default()
         };
         let shows = |text: &str| matches_filters(&[parse_filter(text).unwrap()], &entry);
@@ -230,6 +237,7 @@ mod tests {
             "node=w1",
             "by=root",
             "from=m1",
+            "address=::1",
         ] {
             assert!(shows(text), "{text}");
         }

@@ -13,7 +13,7 @@ use shoal_proto::v1::ErrorReason;
 use tonic::Status;
 
 pub use self::peer::PeerAuth;
-pub use self::principal::{Principal, User};
+pub use self::principal::{LOCAL_ADDRESS, Principal, User};
 pub use self::token::{BearerToken, InvalidToken};
 use crate::identity::NodeIdentity;
 use crate::method::{Method, Permission};

@@ -12,7 +12,7 @@ use tokio_util::io::ReaderStream;
 
 use super::error::RegistryError;
 use super::manifests::CONTENT_DIGEST;
-use super::{RequestContext, full_response};
+use super::{Caller, RequestContext, full_response};
 
 /// Read buffer size in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -34,7 +34,7 @@ impl RequestContext<'_> {
     async fn local_size(&self, digest: &Digest) -> Result<Option<u64>, ImageError> {
         let blobs = &self.registry.shared.blobs;
         match blobs.touch(digest).await? {
-            None if self.is_local => blobs.adopt(digest).await,
+            None if self.caller == Caller::Local => blobs.adopt(digest).await,
             size => Ok(size),
         }
     }

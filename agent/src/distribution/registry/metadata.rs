@@ -17,11 +17,11 @@ use shoal_proto::v1::{
     Author, CreatePayloadRequest, PayloadKind, PayloadSpec, RemovePayloadRequest,
     UpdatePayloadRequest,
 };
-use shoal_rpc::auth::{Principal, User};
+use shoal_rpc::auth::{LOCAL_ADDRESS, Principal, User};
 use tonic::{Code, Request, Status};
 
 use super::error::RegistryError;
-use super::{RequestContext, json as json_response, query_param};
+use super::{Caller, RequestContext, json as json_response, query_param};
 
 /// How long to wait for a committed change to reach this manager's store.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -179,15 +179,20 @@ impl RequestContext<'_> {
     }
 
     fn signed<T>(&self, message: T) -> Request<T> {
-        let user = match self.is_local {
-            true => self.user.name.clone(),
-            false => format!("{} (registry)", self.user.name),
+        let remote = format!("{} (registry)", self.user.name);
+        let (user, address) = match self.caller {
+            Caller::Local => (self.user.name.clone(), LOCAL_ADDRESS.to_owned()),
+            Caller::External(address, _) => (remote, address.to_canonical().to_string()),
+            Caller::Node(id) => {
+                let address = self.manager.store().node(id).map(|node| node.status.address.clone());
+                let address = address.unwrap_or_default();
+                (remote, address.rsplit_once(':').map_or(&*address, |(host, _)| host).to_owned())
+            }
         };
         let node = self.registry.shared.node.name.clone();
+        let author = Author { user, node, address };
         let mut request = Request::new(message);
-        request
-            .extensions_mut()
-            .insert(Principal::User(User::new(Author { user, node }, UserRole::Admin)));
+        request.extensions_mut().insert(Principal::User(User::new(author, UserRole::Admin)));
         request
     }
 }

@@ -59,6 +59,10 @@ impl Admission {
 }
 
 impl Ticket {
+    pub(super) fn peer(&self) -> IpAddr {
+        self.peer
+    }
+
     pub(super) fn is_authenticated(&self) -> bool {
         self.permit.get().is_some()
     }

@@ -1,14 +1,16 @@
 //! Sends each request of the API port to the gRPC API or to the dashboard.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS,
     AUTHORIZATION, CONTENT_TYPE, HOST,
 };
-use http::{HeaderMap, HeaderValue, Request, Response, Version};
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response, Version};
 use hyper::body::Incoming;
+use shoal_dashboard::{Access, TokenSessions};
 use shoal_rpc::auth::BearerToken;
 use shoal_rpc::client::Transport;
 use shoal_rpc::method::Method;
@@ -35,13 +37,11 @@ impl Dispatcher {
     /// Creates a dispatcher whose authenticated calls run on the current runtime.
     pub(super) fn new(api: UserApi) -> Self {
         let (limits, handlers) = (TokenLimits::new(), Handle::current());
+        let access = Access::Token(Arc::new(api.clone()));
         let api = Transport::from_fn(move |request| {
             call(api.clone(), limits.clone(), handlers.clone(), request)
         });
-        Self {
-            dashboard: shoal_dashboard::router(api.clone(), shoal_dashboard::Access::Token),
-            api,
-        }
+        Self { dashboard: shoal_dashboard::router(api.clone(), access), api }
     }
 
     /// Serves a request of the connection that holds `ticket`.
@@ -86,17 +86,40 @@ async fn call(
     // A gRPC-Web call may arrive over HTTP/1.1 and be forwarded over HTTP/2.
     *request.version_mut() = Version::HTTP_2;
     request.headers_mut().remove(HOST);
-    let ticket = request.extensions_mut().remove::<Arc<Ticket>>();
+    let ticket = take_ticket(request.extensions_mut())?;
+    let transport = api.bearer(ticket.peer());
     if !api.has_valid_token(request.headers()).await {
         // The API words the rejection. All such calls share one budget.
-        return limits.send(api.bearer(), String::new(), request).await;
+        return limits.send(transport, String::new(), request).await;
     }
-    if ticket.is_some_and(|ticket| !ticket.authenticate()) {
+    if !ticket.authenticate() {
         return Err(Status::resource_exhausted("too many connections; close the unused ones"));
     }
     let token = token_id(request.headers()).unwrap_or_default();
-    let response = handlers.spawn(limits.send(api.bearer(), token, request));
+    let response = handlers.spawn(limits.send(transport, token, request));
     AbortOnDropHandle::new(response).await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Takes the ticket of the connection on which a request arrived.
+fn take_ticket(extensions: &mut Extensions) -> Result<Arc<Ticket>, Status> {
+    extensions.remove().ok_or_else(|| Status::internal("the request has no connection"))
+}
+
+#[tonic::async_trait]
+impl TokenSessions for UserApi {
+    async fn start(
+        &self,
+        secret: &str,
+        mut extensions: Extensions,
+    ) -> Result<(BearerToken, Duration), Status> {
+        let address = take_ticket(&mut extensions)?.peer();
+        self.log_in(secret, address).await
+    }
+
+    async fn end(&self, session: &BearerToken, mut extensions: Extensions) -> Result<(), Status> {
+        let address = take_ticket(&mut extensions)?.peer();
+        self.log_out(session, address).await
+    }
 }
 
 fn token_id(headers: &HeaderMap) -> Option<String> {

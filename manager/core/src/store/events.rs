@@ -229,6 +229,8 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
                 Some(EntryBuilder::new("notifier", "create", new.id, &new.name))
             }
             (None, Object::Token(new)) => Some(token("create", new)),
+            // Logins and logouts have their own audit events.
+            (Some(Object::Token(old)), Object::Token(new)) if old.sessions != new.sessions => None,
             (Some(_), Object::Token(new)) => Some(token("update", new)),
             (None, Object::Network(new)) if new.node().is_none() => Some(network("create", new)),
             (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use shoal_proto::api::grant::LEGACY_GRANTS;
-use shoal_proto::v1::{self, Access, ObjectKind, UserRole};
+use shoal_proto::v1::{self, Access, ObjectKind, TokenSession, UserRole};
 use shoal_proto::{Timestamp, TokenId};
 
 use super::{ConvertError, Key, Meta, Store};
@@ -28,6 +28,8 @@ pub struct Token {
     /// Whether the token is stored without [`LEGACY_GRANTS`], which managers of protocol version 9
     /// reject. `access` includes them.
     pub is_legacy: bool,
+    /// Dashboard sessions, oldest first. See [`crate::access::session`].
+    pub sessions: Vec<TokenSession>,
 }
 
 impl Token {
@@ -84,7 +86,12 @@ impl From<&Token> for v1::StoredToken {
         if let Some(access) = public.access.as_mut().filter(|_| token.is_legacy) {
             access.grants.retain(|grant| !LEGACY_GRANTS.contains(&grant.as_str()));
         }
-        Self { token: Some(public), hash: token.hash.clone(), explicit_grants: !token.is_legacy }
+        Self {
+            token: Some(public),
+            hash: token.hash.clone(),
+            sessions: token.sessions.clone(),
+            explicit_grants: !token.is_legacy,
+        }
     }
 }
 
@@ -101,6 +108,7 @@ impl TryFrom<v1::StoredToken> for Token {
             expires_at: token.expires_at,
             created_by: token.created_by,
             hash: stored.hash,
+            sessions: stored.sessions,
             is_legacy: !stored.explicit_grants,
         }
         .with_legacy_grants())

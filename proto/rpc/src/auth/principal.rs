@@ -7,13 +7,18 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use prost::Message as _;
 use shoal_proto::TokenId;
-use shoal_proto::v1::{Access, Author, UserRole};
+use shoal_proto::v1::{Access, Author, TokenSession, UserRole};
 
 use crate::identity::NodeIdentity;
 
 const USER_HEADER: &str = "shoal-user";
+/// Has two values: the node that received the request, and the client's address. A 0.1 manager
+/// replaces this header, but would pass on any new header that a client sends.
 const NODE_HEADER: &str = "shoal-node";
 const ACCESS_HEADER: &str = "shoal-access";
+
+/// The [`Author::address`] of a client on a Unix socket.
+pub const LOCAL_ADDRESS: &str = "local";
 
 /// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,13 +42,16 @@ pub struct User {
     pub access: Access,
     /// The token that the user presented to this node, if any. Its revocation ends the user's calls.
     pub token: Option<TokenId>,
+    /// The dashboard session of `token` that the user presented in its place, if any.
+    pub session: Option<Box<TokenSession>>,
 }
 
 impl User {
     /// Creates a user that has `role` without presenting a token.
     #[must_use]
     pub fn new(author: Author, role: UserRole) -> Self {
-        Self { author, access: Access { role: role.into(), ..Access::default() }, token: None }
+        let access = Access { role: role.into(), ..Access::default() };
+        Self { author, access, token: None, session: None }
     }
 
     /// Returns whether the user has the admin role.
@@ -73,24 +81,31 @@ impl Principal {
         head.headers.remove(COOKIE);
         let Some(user) = head.extensions.get::<Self>().and_then(Self::user) else { return };
         let (author, access) = (&user.author, BASE64.encode(user.access.encode_to_vec()));
-        for (name, value) in
-            [(USER_HEADER, &author.user), (NODE_HEADER, &author.node), (ACCESS_HEADER, &access)]
-        {
+        for (name, value) in [
+            (USER_HEADER, &author.user),
+            (NODE_HEADER, &author.node),
+            (NODE_HEADER, &author.address),
+            (ACCESS_HEADER, &access),
+        ] {
             // A name with control characters is sent empty. Without the headers, the request would
             // pass as the manager's own.
             let value = HeaderValue::from_bytes(value.as_bytes());
-            head.headers.insert(name, value.unwrap_or(HeaderValue::from_static("")));
+            head.headers.append(name, value.unwrap_or(HeaderValue::from_static("")));
         }
     }
 }
 
 /// Returns the user that the headers claim. The caller must check that the sender is a manager.
 pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<User> {
-    let text = |name| Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()).into_owned());
-    let author = Author { user: text(USER_HEADER)?, node: text(NODE_HEADER).unwrap_or_default() };
+    let lossy = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let text = |name| headers.get(name).map(lossy);
+    let mut origin = headers.get_all(NODE_HEADER).iter().map(lossy);
+    let (node, address) = (origin.next().unwrap_or_default(), origin.next().unwrap_or_default());
+    let author = Author { user: text(USER_HEADER)?, node, address };
     // Missing or malformed permissions allow nothing.
     let access = text(ACCESS_HEADER).and_then(|text| BASE64.decode(text).ok()).unwrap_or_default();
-    Some(User { author, access: Access::decode(&*access).unwrap_or_default(), token: None })
+    let access = Access::decode(&*access).unwrap_or_default();
+    Some(User { author, access, token: None, session: None })
 }
 
 #[cfg(test)]
@@ -100,6 +115,7 @@ mod tests {
     fn forward(principal: Principal) -> Option<User> {
         let request = http::Request::builder().header(USER_HEADER, "forged").extension(principal);
         let request = request.header(ACCESS_HEADER, "CAM").header(AUTHORIZATION, "Bearer secret");
+        let request = request.header(NODE_HEADER, "forged").header(NODE_HEADER, "203.0.113.1");
         let (mut head, ()) = request.body(()).unwrap().into_parts();
         Principal::forward(&mut head);
         assert!(!head.headers.contains_key(AUTHORIZATION));
@@ -109,7 +125,8 @@ mod tests {
     #[test]
     fn forwarding_replaces_the_user_that_the_client_claims() {
         let user = |name: &str| {
-            User::new(Author { user: name.to_owned(), node: "node-1".to_owned() }, UserRole::Viewer)
+            let [user, node, address] = [name, "node-1", "192.0.2.7"].map(str::to_owned);
+            User::new(Author { user, node, address }, UserRole::Viewer)
         };
         assert_eq!(forward(Principal::Anonymous), None);
         assert_eq!(forward(Principal::User(user("jörg"))), Some(user("jörg")));

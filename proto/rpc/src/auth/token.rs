@@ -8,16 +8,18 @@ use ring::digest::{SHA256, digest};
 use shoal_proto::TokenId;
 
 const PREFIX: &str = "SHOALAPI-1-";
+const SESSION_PREFIX: &str = "SHOALSESSION-1-";
 /// Length of the CA digest and of the key: 256 bits in hexadecimal.
 const HEX_LEN: usize = 64;
 
 /// An API token of the form `SHOALAPI-1-DIGEST-SECRET`. The secret consists of the token's ID and a
-/// random key.
+/// random key. A dashboard session has its own prefix and key, and the ID of its parent token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BearerToken {
     ca_digest: String,
     id: TokenId,
     key: String,
+    is_session: bool,
 }
 
 /// Error returned for a malformed API token.
@@ -29,7 +31,19 @@ impl BearerToken {
     /// Creates a token from the hex SHA-256 digest of a root certificate and a random key.
     #[must_use]
     pub fn new(ca_digest: String, id: TokenId, [high, low]: [u128; 2]) -> Self {
-        Self { ca_digest, id, key: format!("{high:032x}{low:032x}") }
+        Self { ca_digest, id, key: format!("{high:032x}{low:032x}"), is_session: false }
+    }
+
+    /// Creates the token of a new dashboard session, as a child of this token.
+    #[must_use]
+    pub fn new_session(&self, key: [u128; 2]) -> Self {
+        Self { is_session: true, ..Self::new(self.ca_digest.clone(), self.id, key) }
+    }
+
+    /// Returns whether this is the token of a dashboard session.
+    #[must_use]
+    pub fn is_session(&self) -> bool {
+        self.is_session
     }
 
     /// Returns the lowercase hex SHA-256 digest of the pinned root certificate in DER format.
@@ -53,7 +67,8 @@ impl BearerToken {
 
 impl fmt::Display for BearerToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}-{}{}", self.ca_digest, self.id, self.key)
+        let prefix = if self.is_session { SESSION_PREFIX } else { PREFIX };
+        write!(f, "{prefix}{}-{}{}", self.ca_digest, self.id, self.key)
     }
 }
 
@@ -71,10 +86,17 @@ impl FromStr for BearerToken {
             let is_hex = text.len() == HEX_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
             is_hex.then(|| text.to_ascii_lowercase())
         };
+        let is_session = text.trim().starts_with(SESSION_PREFIX);
         let parse = || {
-            let (ca_digest, secret) = text.trim().strip_prefix(PREFIX)?.split_once('-')?;
+            let prefix = if is_session { SESSION_PREFIX } else { PREFIX };
+            let (ca_digest, secret) = text.trim().strip_prefix(prefix)?.split_once('-')?;
             let (id, key) = secret.split_at_checked(secret.len().checked_sub(HEX_LEN)?)?;
-            Some(Self { ca_digest: hex(ca_digest)?, id: id.parse().ok()?, key: hex(key)? })
+            Some(Self {
+                ca_digest: hex(ca_digest)?,
+                id: id.parse().ok()?,
+                key: hex(key)?,
+                is_session,
+            })
         };
         parse().ok_or(InvalidToken)
     }
@@ -89,6 +111,8 @@ mod tests {
         let token = BearerToken::new("0a".repeat(32), TokenId::from_random(7), [1, 0xabcdef]);
         let text = token.to_string();
         assert!(!format!("{token:?}").contains("abcdef"));
+        let session = token.new_session([2, 3]);
+        assert_eq!(session.to_string().parse(), Ok(session));
         assert_eq!(format!("{text}\n").parse(), Ok(token));
         for end in 0..text.len() {
             assert_eq!(text[..end].parse::<BearerToken>(), Err(InvalidToken), "{end}");

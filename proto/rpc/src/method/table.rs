@@ -42,7 +42,11 @@ const ALERTS: &[Method] = &[
     rpc("TestNotifier", Operator, Leader),
 ];
 
-const AUDIT: &[Method] = &[rpc("RecordAuditEvents", Permission::Manager, Leader)];
+const AUDIT: &[Method] = &[
+    rpc("RecordAuditEvents", Permission::Manager, Leader),
+    rpc("RecordLogin", Permission::Manager, Leader),
+    rpc("RecordLogout", Permission::Manager, Leader),
+];
 
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 

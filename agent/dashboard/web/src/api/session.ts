@@ -6,7 +6,7 @@ import { signal } from "@preact/signals";
 import { errorMessage } from "./errors";
 
 const STORAGE_KEY = "shoal.session";
-const LOGOUT_TIMEOUT_MS = 2000;
+const LOGOUT_TIMEOUT_MS = 6000;
 
 export type LoginMethod = "token" | "link";
 
@@ -62,14 +62,16 @@ function forgetSession() {
 export async function logOut() {
   loggingOut = true;
   const headers = { "shoal-session-key": sessionKey.value ?? "" };
-  // If the server is unreachable, the cookie remains, but it is useless without the key.
-  await fetch("/api/logout", {
+  // The browser forgets the session in any case, but a stolen copy would still work.
+  const problem = await fetch("/api/logout", {
     method: "POST",
     headers,
     signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
-  }).catch(() => {});
+  })
+    .then(async (response) => (response.ok ? "" : (await response.json()).error))
+    .catch(() => "the server did not respond, so the session may last until it expires");
   loggingOut = false;
-  loginProblem.value = "";
+  loginProblem.value = problem ? `The logout is incomplete: ${problem}` : "";
   forgetSession();
 }
 

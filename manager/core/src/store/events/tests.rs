@@ -9,7 +9,11 @@ use crate::testing::{Cluster, node, placed, service, task};
 /// Commits an object and records its events.
 fn put(cluster: &mut Cluster, author: Option<&str>, object: impl Into<Object>) {
     let events = cluster.put(object);
-    let author = author.map(|user| Author { user: user.to_owned(), node: "m1".to_owned() });
+    let author = author.map(|user| Author {
+        user: user.to_owned(),
+        node: "m1".to_owned(),
+        ..Author::default()
+    });
     cluster.store.record_history(&Origin { time: timestamp(cluster.now), author }, &events);
 }
 

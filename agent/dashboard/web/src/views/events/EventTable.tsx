@@ -21,12 +21,18 @@ const COLUMNS: Column<HistoryEntry>[] = [
   { title: "Event", cell: ({ kind, action }) => `${kind} ${action}` },
   { title: "Time", cell: ({ time }) => time && <time>{formatTime(timestampMs(time))}</time> },
   { title: "User", cell: ({ author }) => author?.user || null },
+  { title: "Address", cell: ({ author }) => author?.address || null },
   {
     title: "Details",
     kind: "text",
     cell: (entry) => entry.attributes.length > 0 && <small>{details(entry)}</small>,
   },
 ];
+
+function searchText(entry: HistoryEntry): string {
+  const { name, kind, action, author } = entry;
+  return [name, kind, action, author?.user, author?.address, details(entry)].join(" ");
+}
 
 /** Object names by kind, such as `{ service: ["shop_web"] }`. */
 type Subjects = Record<string, string[]>;
@@ -48,9 +54,7 @@ export function EventTable({ about }: { about?: Subjects }) {
             rows={entries}
             columns={COLUMNS}
             rowKey={({ number }) => String(number)}
-            searchText={(entry) =>
-              [entry.name, entry.kind, entry.action, entry.author?.user, details(entry)].join(" ")
-            }
+            searchText={searchText}
             empty={<Empty icon={ActivityIcon} title="No recent events" />}
           />
         )}

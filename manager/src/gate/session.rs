@@ -1,0 +1,199 @@
+//! Starts and ends dashboard sessions. The rules are in [`shoal_core::access::session`].
+//!
+//! Sessions are stored with their token, so every manager accepts them. While the store cannot take
+//! a login or a logout, because quorum is lost or a manager is too old, this manager keeps it in
+//! memory.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use shoal_core::access::session;
+use shoal_core::dispatch::rate_limit::Limiter;
+use shoal_core::store::{Store, Token};
+use shoal_core::upgrade::cluster_protocol;
+use shoal_proto::v1::audit_client::AuditClient;
+use shoal_proto::v1::{RecordLoginRequest, RecordLogoutRequest, TokenSession};
+use shoal_proto::{Feature, TokenId};
+use shoal_rpc::auth::{BearerToken, InvalidToken, User};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use super::{Gate, TokenClient};
+use crate::leader_proxy::LeaderProxy;
+use crate::random;
+
+/// How long a client waits for the store to take its login or logout.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
+const LOGOUT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum average time between the logins with one token, each of which is a Raft write.
+const LOGIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A manager's session state. Clones share it.
+#[derive(Clone)]
+pub(super) struct Sessions {
+    leader: LeaderProxy,
+    local: watch::Sender<LocalSessions>,
+    logins: Arc<Mutex<Limiter<TokenId>>>,
+    /// The origin of the times in `logins`.
+    created: Instant,
+}
+
+/// The logins and logouts that the store does not have.
+#[derive(Default)]
+pub(super) struct LocalSessions {
+    started: BTreeMap<TokenId, Vec<TokenSession>>,
+    ended: Vec<(TokenId, TokenSession)>,
+}
+
+impl Sessions {
+    pub(super) fn new(leader: LeaderProxy) -> Self {
+        let (local, logins) = Default::default();
+        Self { leader, local, logins, created: Instant::now() }
+    }
+
+    /// Returns the session of `token` with the key digest `hash`, even if it has expired.
+    pub(super) fn find(&self, token: &Token, hash: &[u8]) -> Option<TokenSession> {
+        let local = self.local.borrow();
+        let mut all =
+            token.sessions.iter().chain(local.started.get(&token.id).into_iter().flatten());
+        let found = all.find(|session| session.hash == hash)?;
+        local.ended.iter().all(|(_, ended)| ended != found).then(|| found.clone())
+    }
+
+    /// Returns a receiver that is notified when a session may have ended without a commit.
+    pub(super) fn subscribe(&self) -> watch::Receiver<LocalSessions> {
+        self.local.subscribe()
+    }
+
+    /// Edits the local state, and drops the entries that `store` has made obsolete.
+    fn change_local(&self, store: &Store, edit: impl FnOnce(&mut LocalSessions)) {
+        self.local.send_modify(|local| {
+            edit(local);
+            local.started.retain(|id, all| store.token(*id).is_some() && !all.is_empty());
+            local.ended.retain(|(id, ended)| is_stored(store, *id, ended));
+        });
+    }
+
+    async fn throttle_login(&self, token: TokenId) -> Result<(), Status> {
+        let now = self.created.elapsed();
+        let wait = {
+            let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+            logins.admit(token, LOGIN_INTERVAL, COMMIT_TIMEOUT, now)
+        };
+        let refusal = || Status::resource_exhausted("too many logins with this token; try again");
+        sleep(wait.ok_or_else(refusal)?).await;
+        Ok(())
+    }
+}
+
+fn is_stored(store: &Store, token: TokenId, session: &TokenSession) -> bool {
+    store.token(token).is_some_and(|token| token.sessions.contains(session))
+}
+
+impl Gate {
+    /// Starts a dashboard session for the API token `secret`. Returns the session's own token and
+    /// its lifetime.
+    ///
+    /// # Errors
+    /// Returns `Unauthenticated` if `secret` is not a valid API token.
+    pub async fn log_in(
+        &self,
+        secret: &str,
+        client: TokenClient<'_>,
+    ) -> Result<(BearerToken, Duration), Status> {
+        let started = self.start_session(secret, client).await;
+        started.inspect_err(|status| self.record_rejection(client, "Login", status))
+    }
+
+    async fn start_session(
+        &self,
+        secret: &str,
+        client: TokenClient<'_>,
+    ) -> Result<(BearerToken, Duration), Status> {
+        // A session that could log in would never have to end.
+        let parent = secret.parse::<BearerToken>().ok().filter(|parent| !parent.is_session());
+        let parent = parent.ok_or_else(|| Status::unauthenticated(InvalidToken.to_string()))?;
+        let User { author, .. } = self.identify(&parent, client).await?;
+        self.sessions.throttle_login(parent.id()).await?;
+        let create = || {
+            let (store, bearer) =
+                (self.raft.store(), parent.new_session([random::bits(), random::bits()]));
+            let token = super::token::valid(store.token(parent.id()))?;
+            Ok::<_, Status>((session::new(token, bearer.hash(), SystemTime::now()), bearer))
+        };
+        let (mut new, mut bearer) = create()?;
+        if !self.store_login(parent.id(), &new).await {
+            // The commit may still happen, so its key must never be used.
+            (new, bearer) = create()?;
+            self.sessions.change_local(&self.raft.store(), |local| {
+                let all = local.started.entry(parent.id()).or_default();
+                session::add(all, new.clone(), SystemTime::now());
+            });
+        }
+        self.audit.record_session(&author, "login");
+        Ok((bearer, session::time_left(&new, SystemTime::now())))
+    }
+
+    /// Tries to commit a session. Returns whether this manager's store has it.
+    async fn store_login(&self, token: TokenId, new: &TokenSession) -> bool {
+        if !Feature::TokenSessions.is_in(cluster_protocol(&self.raft.store())) {
+            return false;
+        }
+        let request =
+            RecordLoginRequest { token_id: token.to_string(), session: Some(new.clone()) };
+        let mut leader = AuditClient::new(self.sessions.leader.clone());
+        let commit = async {
+            leader.record_login(request).await.is_ok()
+                && self.raft.store_until(|store| is_stored(store, token, new)).await
+        };
+        timeout(COMMIT_TIMEOUT, commit).await.unwrap_or(false)
+    }
+
+    /// Ends the dashboard session with the token `bearer`, and its open calls. Does nothing if the
+    /// session has already ended.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` if other managers may still accept the session.
+    pub async fn log_out(
+        &self,
+        bearer: &BearerToken,
+        client: TokenClient<'_>,
+    ) -> Result<(), Status> {
+        let (author, ended) = match self.identify(bearer, client).await {
+            Ok(User { author, session: Some(session), .. }) => (author, *session),
+            Err(status) if status.code() != Code::Unauthenticated => return Err(status),
+            _ => return Ok(()),
+        };
+        let (token, store) = (bearer.id(), self.raft.store());
+        self.sessions.change_local(&store, |local| {
+            session::remove(local.started.entry(token).or_default(), &ended, SystemTime::now());
+            local.ended.push((token, ended.clone()));
+        });
+        self.audit.record_session(&author, "logout");
+        if !is_stored(&store, token, &ended) {
+            return Ok(());
+        }
+        let commit = tokio::spawn(self.clone().store_logout(token, ended));
+        timeout(COMMIT_TIMEOUT, commit).await.map(drop).map_err(|_| {
+            Status::unavailable(
+                "the session has ended on this manager; the other managers accept it until this \
+                 manager reaches a leader",
+            )
+        })
+    }
+
+    /// Commits a logout, retrying until it succeeds or Raft stops.
+    async fn store_logout(self, token: TokenId, ended: TokenSession) {
+        let request =
+            RecordLogoutRequest { token_id: token.to_string(), session: Some(ended.clone()) };
+        let mut leader = AuditClient::new(self.sessions.leader.clone());
+        while leader.record_logout(request.clone()).await.is_err() {
+            let removed = self.raft.store_until(|store| !is_stored(store, token, &ended));
+            if timeout(LOGOUT_RETRY_INTERVAL, removed).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
