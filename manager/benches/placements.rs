@@ -83,6 +83,7 @@ fn cluster(nodes: u64) -> Store {
             },
             status: NodeStatus { state: NodeState::Ready.into(), ..NodeStatus::default() },
             raft_id: None,
+            overlay_address: None,
         };
         changes.push(Change::Put { expected: 0, object: node.into() });
     }

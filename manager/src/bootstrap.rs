@@ -126,6 +126,7 @@ pub(crate) fn joined(
             ..NodeStatus::default()
         },
         raft_id,
+        overlay_address: None,
     }
 }
 

@@ -1,5 +1,5 @@
 //! Leader task that reconciles Raft membership with the nodes' desired roles, and the cluster's
-//! protocol version with its members.
+//! protocol version with its members. It also allocates the overlay addresses of new nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,12 +79,16 @@ async fn step(raft: &Raft) -> Result<Duration, ProposeError> {
     }
 }
 
-/// Completes the demotion of nodes that have left the Raft group, and activates the features that
-/// all members support. Returns whether anything changed.
+/// Completes the demotion of nodes that have left the Raft group, activates the features that all
+/// members support, and allocates overlay addresses. Returns whether anything changed.
 async fn record_members(raft: &Raft, members: &BTreeSet<u64>) -> Result<bool, ProposeError> {
     let change = transaction::commit(raft, raft.store(), |store, context, changes| {
         node::finish_demotions(store, members, context, changes);
         upgrade::activate(store, context, changes);
+        // A commit can update each node only once.
+        if changes.is_empty() {
+            node::allocate_overlay_addresses(store, context, changes);
+        }
         Ok(!changes.is_empty())
     });
     match change.await {

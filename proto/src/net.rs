@@ -15,6 +15,14 @@ pub mod port;
 pub mod resolver;
 pub mod static_ip;
 
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+
+/// Subnet of the nodes' addresses inside the overlay. Networks cannot use link-local subnets, and
+/// this part of the range avoids the addresses of cloud services.
+pub const NODE_SUBNET: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 192, 0), 19);
+
 /// UDP port of the WireGuard tunnel between nodes.
 pub const WIREGUARD_PORT: u16 = 2378;
 

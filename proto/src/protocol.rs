@@ -23,6 +23,8 @@ pub enum Feature {
     AlertDetails,
     /// Nodes can keep containers from cloud metadata services.
     CloudMetadataBlocking,
+    /// Nodes have a [`crate::v1::Node::overlay_address`].
+    OverlayAddresses,
 }
 
 impl Feature {
@@ -31,8 +33,11 @@ impl Feature {
     pub fn is_in(self, protocol: u32) -> bool {
         let since = match self {
             Self::RestartAnnouncements => 9,
-            Self::Ownership => 10,
-            Self::TokenSessions | Self::AlertDetails | Self::CloudMetadataBlocking => 10,
+            Self::Ownership
+            | Self::TokenSessions
+            | Self::AlertDetails
+            | Self::CloudMetadataBlocking
+            | Self::OverlayAddresses => 10,
         };
         protocol >= since
     }

@@ -1,5 +1,6 @@
 //! Operator actions on nodes. Each is validated and then committed as one atomic change.
 
+mod overlay_address;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use crate::store::{Changes, Node, Object, Store, Task};
 use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
+pub use overlay_address::allocate_overlay_addresses;
 pub use status::{
     Registration, flapping_until, heartbeat_timeout, marked_down, marked_ready, record_changes,
     registered, with_inventory,

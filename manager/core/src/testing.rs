@@ -195,6 +195,7 @@ pub(crate) fn node(number: u128) -> Node {
         description: NodeDescription { resources: Some(resources), ..NodeDescription::default() },
         status: NodeStatus { state: NodeState::Ready.into(), ..NodeStatus::default() },
         raft_id: None,
+        overlay_address: None,
     }
 }
 

@@ -1481,6 +1481,10 @@ pub struct Node {
     pub free: ::core::option::Option<Resources>,
     #[prost(message, repeated, tag = "11")]
     pub free_generic_resources: ::prost::alloc::vec::Vec<GenericResource>,
+    /// The node's IPv4 address inside the overlay network. It never changes. Empty until the node and
+    /// all managers have protocol version 10.
+    #[prost(string, tag = "12")]
+    pub overlay_address: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Node {
     const NAME: &'static str = "Node";
@@ -29884,8 +29888,11 @@ pub struct Peer {
     /// Unset while network encryption is off.
     #[prost(message, optional, tag = "4")]
     pub encryption: ::core::option::Option<PeerEncryption>,
+    /// See Node.overlay_address.
+    #[prost(string, tag = "5")]
+    pub overlay_address: ::prost::alloc::string::String,
     /// Whether the node must keep its containers from cloud metadata services.
-    #[prost(bool, tag = "9")]
+    #[prost(bool, tag = "7")]
     pub block_cloud_metadata: bool,
 }
 impl ::prost::Name for Peer {

@@ -434,6 +434,7 @@ pub(super) fn joined_node(host: HostId, raft_id: Option<NonZeroU64>) -> Node {
         description: Default::default(),
         status: Default::default(),
         raft_id,
+        overlay_address: None,
     };
     node.status.set_state(NodeState::Down);
     node.status.address = format!("host-{host}");

@@ -30,6 +30,7 @@ pub(super) fn page(node: &Node) -> String {
         page.field("Host addresses", status.host_addresses.join(", "));
         page.field("Availability", spec.availability());
         page.field("Address", &status.address);
+        page.field("Overlay Address", &node.overlay_address);
     });
     page.section("Manager Status", |page| {
         let (is_leader, reachability) = match node.manager() {

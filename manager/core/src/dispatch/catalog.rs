@@ -505,6 +505,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
     Peer {
         node_id: node.id.to_string(),
         address,
+        overlay_address: node.overlay_address.map(|one| one.to_string()).unwrap_or_default(),
         host_addresses: node.status.host_addresses.clone(),
         heartbeat_expired: is_down(node),
         encryption,

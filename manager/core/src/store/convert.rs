@@ -89,6 +89,7 @@ impl From<&Node> for v1::Node {
             description: Some(node.description.clone()),
             status: Some(node.status.clone()),
             raft_id: node.raft_id.map_or(0, NonZeroU64::get),
+            overlay_address: node.overlay_address.map(|one| one.to_string()).unwrap_or_default(),
             // The control API fills in the remaining fields.
             ..Self::default()
         }
@@ -106,6 +107,7 @@ impl TryFrom<v1::Node> for Node {
             description: node.description.unwrap_or_default(),
             status: node.status.unwrap_or_default(),
             raft_id: NonZeroU64::new(node.raft_id),
+            overlay_address: node.overlay_address.parse().ok(),
         })
     }
 }

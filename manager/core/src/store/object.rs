@@ -52,6 +52,8 @@ pub struct Node {
     /// Raft member ID, or `None` for a worker. A demoted node keeps it until it has been removed
     /// from the Raft group.
     pub raft_id: Option<NonZeroU64>,
+    /// The node's address inside the overlay, or `None` if it has not been allocated yet.
+    pub overlay_address: Option<std::net::Ipv4Addr>,
 }
 
 impl Node {

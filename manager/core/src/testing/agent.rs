@@ -118,6 +118,7 @@ impl Agent {
                     encryption: crate::encryption::peer(store, node),
                     block_cloud_metadata: crate::settings::Settings::from_store(store)
                         .block_cloud_metadata,
+                    overlay_address: v1::Node::from(&**node).overlay_address,
                 })
                 .map(|peer| (peer.node_id.clone(), peer))
                 .collect(),

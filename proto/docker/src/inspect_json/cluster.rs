@@ -70,6 +70,7 @@ pub fn node(node: &Node) -> Value {
                 message => message.into(),
             },
             "Addr": super::without_port(&status.address),
+            "OverlayAddr": Value::from(node.overlay_address.as_str()).or_omitted(),
         },
         "ManagerStatus": manager,
         "Reserved": resources(node.reserved.as_ref()),

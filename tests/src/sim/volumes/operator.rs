@@ -140,6 +140,7 @@ impl Simulation {
             description: host.description(),
             status: NodeStatus { state: NodeState::Ready.into(), ..NodeStatus::default() },
             raft_id: None,
+            overlay_address: None,
         };
         self.change(|_, context, changes| {
             changes.create(context, node);

@@ -69,6 +69,7 @@ function NodeProperties({ node }: { node: Node }) {
     <Properties>
       <Property name="Role">{nodeRole(node)}</Property>
       <Property name="Address">{node.status?.address}</Property>
+      <Property name="Overlay address">{node.overlayAddress}</Property>
       <Property name="Resources">{formatResources(description?.resources)}</Property>
       <Property name="Reserved by tasks">{formatResources(node.reserved)}</Property>
       <Property name="Host addresses">{node.status?.hostAddresses.join(", ")}</Property>

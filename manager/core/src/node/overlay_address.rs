@@ -1,0 +1,68 @@
+//! Allocates each node's address inside the overlay. A node keeps it until it is removed.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use shoal_proto::Feature;
+use shoal_proto::net::NODE_SUBNET;
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Node, Store};
+use crate::upgrade;
+
+/// Maximum number of nodes per commit, which contains their descriptions.
+const MAX_BATCH_LEN: usize = 64;
+
+/// Allocates addresses to nodes that have none. Only one task of the leader may call this.
+///
+/// An older agent gets no address, because its peers take the address as the sign that the node
+/// accepts traffic from theirs.
+pub fn allocate_overlay_addresses(store: &Store, context: &Context<'_>, changes: &mut Changes) {
+    let is_supported = |protocol| Feature::OverlayAddresses.is_in(protocol);
+    let waiting = store.nodes().filter(|node| node.overlay_address.is_none());
+    let mut waiting = waiting.filter(|node| is_supported(node.description.protocol)).peekable();
+    if waiting.peek().is_none() || !is_supported(upgrade::cluster_protocol(store)) {
+        return;
+    }
+    let taken: BTreeSet<Ipv4Addr> = store.nodes().filter_map(|node| node.overlay_address).collect();
+    // Fill the gaps last, so that the address of a removed node is rarely reused soon.
+    let is_above = |address: &Ipv4Addr| Some(address) > taken.last();
+    let gaps = NODE_SUBNET.hosts().filter(|address| !is_above(address) && !taken.contains(address));
+    let free = NODE_SUBNET.hosts().filter(is_above).chain(gaps);
+    for (node, address) in waiting.zip(free).take(MAX_BATCH_LEN) {
+        changes.update(context, Node { overlay_address: Some(address), ..(**node).clone() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::ClusterState;
+
+    use super::*;
+    use crate::store::{self, Meta};
+    use crate::testing::{Cluster, node};
+
+    /// Allocates addresses for nodes with these protocol versions and last address bytes.
+    fn allocated(protocol: u32, nodes: &[(u32, Option<u8>)]) -> Vec<Option<u8>> {
+        let mut cluster = Cluster::default();
+        let state = ClusterState { protocol, ..ClusterState::default() };
+        cluster.put(store::Cluster { meta: Meta::default(), state });
+        for (number, (protocol, last)) in (1..).zip(nodes) {
+            let mut node = node(number);
+            node.description.protocol = *protocol;
+            node.overlay_address = last.map(|last| Ipv4Addr::new(169, 254, 192, last));
+            cluster.put(node);
+        }
+        cluster
+            .commit(|store, context, changes| allocate_overlay_addresses(store, context, changes));
+        cluster.store.nodes().map(|node| Some(node.overlay_address?.octets()[3])).collect()
+    }
+
+    #[test]
+    fn addresses_are_unique_stable_and_wait_for_the_upgrade() {
+        let nodes = [(10, None), (9, None), (10, Some(5)), (10, None)];
+        assert_eq!(allocated(10, &nodes), [Some(6), None, Some(5), Some(7)]);
+        assert_eq!(allocated(10, &[(10, None)]), [Some(1)]);
+        assert_eq!(allocated(9, &[(10, None)]), [None]);
+    }
+}
