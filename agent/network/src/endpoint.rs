@@ -5,6 +5,7 @@
 pub(crate) mod addressing;
 pub(crate) mod antispoof;
 mod frame;
+pub(crate) mod guard;
 pub(crate) mod interface_state;
 pub(crate) mod lan;
 mod resolver;

@@ -7,6 +7,7 @@ mod dns_clients;
 pub(crate) mod drift_monitor;
 mod encryption;
 mod host_addresses;
+mod guard;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
@@ -25,6 +26,7 @@ use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
 use rtnetlink::Handle;
+use shoal_proto::net::NODE_SUBNET;
 use shoal_proto::v1::NodeEncryption;
 use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
@@ -32,6 +34,7 @@ use tokio::time::Instant;
 
 use crate::conntrack_cleanup::{Destinations, FlowCleaner};
 use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
+use crate::endpoint::guard::Guard;
 use crate::endpoint::switch::Switch;
 use crate::error::NetworkError;
 use crate::firewall::coexist::Coexist;
@@ -107,6 +110,7 @@ struct Shared {
     /// Connection for background deletions of interfaces. Each blocks it for tens of milliseconds.
     deletions: Handle,
     antispoof: Antispoof,
+    guard: Guard,
     dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
     dns_clients: Mutex<DnsClients>,
     switch: Switch,
@@ -160,6 +164,12 @@ struct Applied {
     is_forwarding: bool,
     /// Advertised peer addresses that cannot belong to another host.
     invalid_peers: BTreeSet<Ipv4Addr>,
+    /// Whether the guard's routing rule may be installed.
+    has_guard_rule: bool,
+    /// Index of the overlay interface on which the guard was last installed.
+    guarded_overlay: Option<u32>,
+    /// Whether the veths of older releases have received the guard.
+    are_veths_guarded: Persisted<bool>,
 }
 
 impl Engine {
@@ -193,6 +203,7 @@ impl Engine {
         let (peers, known) = watch::channel(BTreeMap::new());
         let coexist = || Mutex::new(Coexist::new(&names));
         let tunnel = Tunnel::new(netlink.clone(), &config.state_dir, config.key_file.clone());
+        let overlay = Overlay::new(&config.state_dir, names.anchor());
         let shared = Shared {
             driver: firewall.kind(),
             has_ipv6_firewall: firewall.has_ipv6(),
@@ -201,6 +212,7 @@ impl Engine {
             netlink,
             deletions: link::connect()?,
             antispoof,
+            guard: Guard::new(config.load_classifier)?,
             dns_leases: Persisted::open(config.state_dir.join("dns-leases")).into(),
             dns_clients: Mutex::new(DnsClients::open(config.state_dir.join("dns-clients"))),
             switch,
@@ -208,7 +220,7 @@ impl Engine {
             applied: Mutex::new(Applied {
                 firewall,
                 previous_backend,
-                overlay: Overlay::new(&config.state_dir),
+                overlay,
                 tunnel,
                 host: HostState::default(),
                 forwarded_ports: ForwardedPorts::open(config.state_dir.join("ports")),
@@ -224,6 +236,9 @@ impl Engine {
                 has_rules: true,
                 is_forwarding: false,
                 invalid_peers: BTreeSet::new(),
+                has_guard_rule: true,
+                guarded_overlay: None,
+                are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
             }),
             proxy: Mutex::new(proxy),
             detaching: Mutex::default(),
@@ -369,6 +384,7 @@ impl Engine {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
         self.apply_rules(&mut applied, &views).await?;
+        self.ensure_guard(&mut applied).await?;
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
         }
@@ -481,7 +497,11 @@ impl Engine {
             link::add_address(netlink, index, *address).await?;
             repaired = true;
         }
-        for address in present.into_iter().filter(|address| !wanted.contains(address)) {
+        // The overlay manages the node's own address.
+        let is_obsolete = |address: &IpNet| {
+            !wanted.contains(address) && address.trunc() != IpNet::V4(NODE_SUBNET)
+        };
+        for address in present.into_iter().filter(is_obsolete) {
             link::remove_address(netlink, index, address).await?;
         }
         Ok(repaired)
@@ -612,6 +632,7 @@ impl Engine {
             }
         }
         let forwarding = sysctl::restore_forwarding(&self.shared.config.state_dir);
-        table.and(overlay).and(tunnel).and(devices).and(forwarding)
+        let guard = self.ensure_guard(&mut applied).await;
+        table.and(guard).and(overlay).and(tunnel).and(devices).and(forwarding)
     }
 }

@@ -2,8 +2,10 @@
 //! FDB entry and one neighbor entry, and each remote container has one route, so state grows
 //! linearly.
 //!
-//! A node's inner IPv4 address equals its outer address. Its MAC and IPv6 link-local addresses are
+//! As a next hop, a node has its outer IPv4 address. Its MAC and IPv6 link-local addresses are
 //! derived from it, so no coordination is needed. The underlay is always IPv4.
+//!
+//! Host processes use the node's overlay address, which peers route like a container's address.
 //!
 //! Replies to an external client must return through the ingress node. The connection is marked
 //! with that node, and marked replies use a per-node routing table ([`Marks`]).
@@ -18,9 +20,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo};
 use rtnetlink::{Handle, IpVersion, LinkVxlan};
+use shoal_proto::net::NODE_SUBNET;
 
 use crate::error::NetworkError;
 use crate::kernel::{link, namespace, sysctl};
@@ -72,12 +75,16 @@ pub(crate) enum Underlay {
 /// The applied overlay state.
 pub(crate) struct Overlay {
     underlay: Underlay,
+    /// Name of the anchor interface.
+    anchor: String,
+    /// The overlay address on the anchor. `None` if there is none, or if it must be checked.
+    address: Option<Ipv4Addr>,
     file: PathBuf,
     marks: Marks,
     /// This node's address. `None` until the interface has been created or adopted.
     local_addr: Option<Ipv4Addr>,
     peers: BTreeSet<Ipv4Addr>,
-    /// Routes to remote containers.
+    /// Routes to remote containers and to the overlay addresses of peers.
     routes: BTreeMap<IpAddr, NextHop>,
     /// Reduced path MTUs of the return routes, by node.
     path_mtus: BTreeMap<Ipv4Addr, u32>,
@@ -99,15 +106,24 @@ pub(crate) struct Overlay {
 /// dumping the neighbor tables, which can be very large.
 const CHECKS_PER_REFRESH: u32 = 10;
 
-/// The next-hop node and its reduced path MTU, if any.
-type NextHop = (Ipv4Addr, Option<u32>);
+/// The attributes of a route through the overlay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct NextHop {
+    node: Ipv4Addr,
+    /// The reduced path MTU, if any.
+    mtu: Option<u32>,
+    /// This node's overlay address, if it has one and `node` accepts it.
+    source: Option<Ipv4Addr>,
+}
 
 /// The desired overlay state.
 #[derive(Debug, Clone)]
 struct TargetState {
     local_addr: Ipv4Addr,
     peers: BTreeSet<Ipv4Addr>,
-    /// Next hop for each remote container.
+    /// This node's overlay address.
+    address: Option<Ipv4Addr>,
+    /// Next hop for each remote container and for the overlay address of each peer.
     routes: BTreeMap<IpAddr, NextHop>,
     path_mtus: BTreeMap<Ipv4Addr, u32>,
     /// Whether any network uses IPv6.
@@ -115,11 +131,13 @@ struct TargetState {
 }
 
 impl Overlay {
-    pub(crate) fn new(state_dir: &Path) -> Self {
+    pub(crate) fn new(state_dir: &Path, anchor: String) -> Self {
         let file = state_dir.join("peers");
         let marks = Marks::parse(&fs::read_to_string(&file).unwrap_or_default());
         Self {
             underlay: Underlay::Host,
+            anchor,
+            address: None,
             file,
             marks,
             local_addr: None,
@@ -185,16 +203,27 @@ impl Overlay {
         path_mtus: &BTreeMap<Ipv4Addr, u32>,
     ) -> Result<(), NetworkError> {
         let others = views.iter().filter_map(|view| view.peers.as_ref());
-        let next_hop =
-            |(of, node): (&IpAddr, &Ipv4Addr)| (*of, (*node, path_mtus.get(node).copied()));
-        self.wanted = desired.map(|desired| TargetState {
-            local_addr: desired.local_addr,
-            peers: desired.peers.keys().copied().collect(),
-            routes: others.flat_map(|others| others.container_nodes.iter().map(next_hop)).collect(),
-            path_mtus: path_mtus.clone(),
-            has_ipv6: views
-                .iter()
-                .any(|view| view.family == Family::V6 && !view.networks.is_empty()),
+        let containers = others.flat_map(|others| others.container_nodes.clone());
+        self.wanted = desired.map(|desired| {
+            let (address, peers) = (desired.own_address(), desired.peers.keys().copied());
+            let nodes = peers
+                .clone()
+                .filter_map(|node| Some((IpAddr::V4(*desired.addresses.get(&node)?), node)));
+            let next_hop = |node: Ipv4Addr| NextHop {
+                node,
+                mtu: path_mtus.get(&node).copied(),
+                source: address.filter(|_| desired.addresses.contains_key(&node)),
+            };
+            TargetState {
+                local_addr: desired.local_addr,
+                address,
+                peers: peers.collect(),
+                routes: containers.chain(nodes).map(|(to, node)| (to, next_hop(node))).collect(),
+                path_mtus: path_mtus.clone(),
+                has_ipv6: views
+                    .iter()
+                    .any(|view| view.family == Family::V6 && !view.networks.is_empty()),
+            }
         });
         self.reconcile(netlink, device).await
     }
@@ -219,12 +248,17 @@ impl Overlay {
         let Some(wanted) = wanted.filter(|wanted| !wanted.peers.is_empty()) else {
             if std::mem::take(&mut self.has_rules) {
                 remove_rules(netlink).await?;
+                self.set_address(netlink, None).await?;
             }
             self.local_addr = None;
             self.clear_cached();
             // This also removes an interface left by a previous run.
             return link::delete(netlink, device).await;
         };
+        self.has_rules = true;
+        if self.address != wanted.address || self.incomplete {
+            self.set_address(netlink, wanted.address).await?;
+        }
         // Behind NAT the advertised address is not local, so let the kernel choose the source
         // address.
         let local_addr = wanted.local_addr;
@@ -233,7 +267,6 @@ impl Overlay {
         if self.peers.is_empty() {
             add_skip_rules(netlink, &IpVersion::V4).await?;
         }
-        self.has_rules = true;
         for peer in wanted.peers.difference(&self.peers) {
             add_peer(netlink, index, *peer).await?;
         }
@@ -275,6 +308,31 @@ impl Overlay {
         Ok(())
     }
 
+    /// Configures the node's overlay address. It is on the anchor, so that it outlives the VXLAN
+    /// interface, and its subnet route keeps packets for an unknown node off the default route.
+    async fn set_address(
+        &mut self,
+        netlink: &Handle,
+        address: Option<Ipv4Addr>,
+    ) -> Result<(), NetworkError> {
+        let wanted =
+            address.map(|one| IpNet::V4(Ipv4Net::new_assert(one, NODE_SUBNET.prefix_len())));
+        if wanted.is_some() || link::index(&self.anchor).is_ok() {
+            let anchor = link::ensure_anchor(netlink, &self.anchor).await?;
+            for old in link::addresses(netlink, anchor).await? {
+                if old.trunc() == IpNet::V4(NODE_SUBNET) && Some(old) != wanted {
+                    link::remove_address(netlink, anchor, old).await?;
+                }
+            }
+            if let Some(wanted) = wanted {
+                link::add_address(netlink, anchor, wanted).await?;
+                link::add_subnet(netlink, anchor, wanted).await?;
+            }
+        }
+        self.address = address;
+        Ok(())
+    }
+
     /// Restores externally removed state and retries a failed update. Returns whether a repair was
     /// needed.
     pub(crate) async fn restore(
@@ -297,6 +355,7 @@ impl Overlay {
             }
             bring_up(netlink, index, device).await?;
             self.clear_cached();
+            self.address = None;
         }
         self.reconcile(netlink, device).await.map(|()| true)
     }
@@ -331,7 +390,7 @@ impl Overlay {
 
     /// Returns the addresses of the containers on the given nodes.
     pub(crate) fn containers_on(&self, nodes: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
-        let on = self.routes.iter().filter(|(_, (node, _))| nodes.contains(node));
+        let on = self.routes.iter().filter(|(_, next_hop)| nodes.contains(&next_hop.node));
         on.map(|(address, _)| *address).collect()
     }
 

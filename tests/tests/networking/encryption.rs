@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 pub(crate) mod fixture;
+mod flush;
 
 use std::net::UdpSocket;
 
@@ -46,9 +47,8 @@ fn no_plaintext_crosses_the_switch_and_connections_survive() {
     let worker = &mut cluster.workers[0];
     let before = (public_key(worker), worker.wireguard_go());
     worker.kill("-9");
-    let flush = "nft flush ruleset; for table in raw filter; do iptables -t $table -F; done";
-    let _ = worker.host.run("sh", &["-c", flush]);
-    exchange("without an agent and a firewall");
+    exchange("without an agent");
+    let _ = worker.host.run("sh", &["-c", flush::FLUSH_ALL]);
     assert!(!forge(worker));
     worker.restart_worker();
     exchange("after an agent restart");

@@ -9,7 +9,9 @@ use shoal_core::settings::NODE_DOWN_AFTER;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_tests::connectivity::get;
 use shoal_tests::traffic_generator::{Client, ClientMode};
-use shoal_tests::{Agent, Output, TestCluster, binary, serial_guard, timeout_multiplier, until};
+use shoal_tests::{
+    Agent, Host, Output, TestCluster, binary, serial_guard, timeout_multiplier, until,
+};
 
 use super::must;
 use crate::ingress::{Curl, deploy, internal_ca};
@@ -91,10 +93,26 @@ fn no_request_fails_and_no_container_restarts() {
     for agent in cluster.agents() {
         assert_eq!(must(agent, &format!("logs --tail 1 {}", client_container(agent))), "ok\n");
         assert_eq!(must(agent, "exec single echo hello"), "hello\n");
+    }
+    must(first, "stack rm shop");
+    check_flush(&mut cluster.workers[0], &outside);
+    for agent in cluster.agents() {
         must(agent, "kill single");
         assert_eq!(must(agent, "wait single"), "137\n");
     }
-    must(first, "stack rm shop");
+}
+
+/// Checks that a firewall flush does not open a container that the old version has started.
+fn check_flush(agent: &mut Agent, outside: &Host) {
+    let address = must(agent, "exec single hostname -i").trim().to_owned();
+    let _ = outside.run("ip", &["route", "add", &address, "via", agent.host.address()]);
+    agent.kill("-9");
+    let _ = agent.host.run("nft", &["flush", "ruleset"]);
+    let replies = |host: &Host| {
+        host.run("busybox", &["ping", "-c", "1", "-W", "1", &address]).contains(" 0% packet loss")
+    };
+    assert!(replies(&agent.host) && !replies(outside));
+    agent.restart_worker();
 }
 
 fn client_container(agent: &Agent) -> String {

@@ -116,7 +116,7 @@ fn has_next_hop(address: IpAddr) -> [Test; 2] {
 }
 
 /// Matches the frames in which the address at offset `at` belongs to `subnet`.
-fn is_within(at: u32, subnet: IpNet) -> Vec<Test> {
+pub(super) fn is_within(at: u32, subnet: IpNet) -> Vec<Test> {
     let words = |address| match address {
         IpAddr::V4(address) => vec![address.to_bits()],
         IpAddr::V6(address) => {

@@ -251,11 +251,12 @@ impl Engine {
         namespace: &OwnedFd,
         interface: &Interface,
     ) -> Result<(), NetworkError> {
-        let Shared { netlink, antispoof, .. } = &*self.shared;
+        let Shared { netlink, antispoof, guard, .. } = &*self.shared;
         if let Some(settings) = &interface.network.lan {
             return lan::add(netlink, namespace, interface, settings).await;
         }
         veth::add_veth(netlink, antispoof, namespace, interface).await?;
+        guard.add_to_veth(netlink, link::index(&interface.outer)?).await?;
         match interface.network.id.as_str() {
             DNS_NETWORK => lan::restrict_to_dns(netlink, &interface.outer).await?,
             _ => self.connect_port(interface).await?,

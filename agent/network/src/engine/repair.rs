@@ -91,6 +91,11 @@ impl Engine {
             Err(_) if already_reported => {}
             Err(error) => tracing::error!(%error, "cannot restore routes to other nodes"),
         }
+        if applied.desired.is_some()
+            && let Err(error) = self.ensure_guard(applied).await
+        {
+            tracing::error!(%error, "cannot restore the protection against a firewall flush");
+        }
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
             return;
         };

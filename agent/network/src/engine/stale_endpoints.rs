@@ -144,8 +144,12 @@ mod tests {
             }],
         };
         let peers = [([192, 0, 2, 2].into(), Peer { port: 2377, is_unresponsive })].into();
-        let overlay =
-            Some(Overlay { local_addr: [192, 0, 2, 1].into(), peers, routes: BTreeMap::new() });
+        let overlay = Some(Overlay {
+            local_addr: [192, 0, 2, 1].into(),
+            peers,
+            routes: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+        });
         let (networks, services, containers) = (vec![network], vec![web], vec![container]);
         Desired { networks, services, containers, overlay, ..Desired::default() }
     }

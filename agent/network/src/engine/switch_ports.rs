@@ -23,7 +23,7 @@ const MAX_UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct SwitchState {
     /// Index of the anchor interface that the filters refer to.
     anchor: u32,
-    ports: Ports,
+    pub(super) ports: Ports,
 }
 
 /// Keeps the switch up to date. Never returns.

@@ -46,6 +46,7 @@ pub(crate) enum Field {
     Length = 0,
     PacketType = 4,
     Mark = 8,
+    Priority = 32,
     IngressDevice = 36,
     SegmentSize = 176,
 }
@@ -230,10 +231,11 @@ impl Program {
         self.write_buffer(at, 4);
     }
 
-    /// Sets the packet mark. The kernel clears it when the frame enters another namespace.
-    pub(crate) fn set_mark(&mut self, mark: u32) {
-        self.emit(MOVE_IMM, RESULT, 0, 0, mark);
-        self.emit(STORE_WORD, CONTEXT, RESULT, Field::Mark as i16, 0);
+    /// Sets the packet's mark or priority. The kernel clears both when the frame enters another
+    /// namespace.
+    pub(crate) fn set(&mut self, field: Field, value: u32) {
+        self.emit(MOVE_IMM, RESULT, 0, 0, value);
+        self.emit(STORE_WORD, CONTEXT, RESULT, field as i16, 0);
     }
 
     /// Exits and transmits the frame on the interface with the given index.

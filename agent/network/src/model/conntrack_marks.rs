@@ -10,6 +10,17 @@ pub(crate) const MARK_MASK: u32 = 0xfff0_0000;
 /// preserves the socket owner, so only this mark distinguishes them from VXLAN packets that a
 /// process has forged. No routing rule matches it.
 pub(crate) const ENCAPSULATED_MARK: u32 = 0x5a20_0000;
+/// Mark on packets from containers and from the overlay until the firewall has seen them. Like
+/// [`MARK`], it is compared under [`MARK_MASK`].
+pub(crate) const UNFILTERED_MARK: u32 = 0x5a30_0000;
+/// Packet priority with which the firewall and the switch vouch for a packet. Unlike the mark, the
+/// priority is rarely overwritten by the host's own rules.
+pub(crate) const FILTERED_PRIORITY: u32 = 0x5a10_0010;
+
+/// Returns [`FILTERED_PRIORITY`] in the notation of tc(8).
+pub(crate) fn filtered_class() -> String {
+    format!("{:04x}:{:04x}", FILTERED_PRIORITY >> 16, FILTERED_PRIORITY & 0xffff)
+}
 
 /// Peer numbers by node address. Persisted because existing connections carry them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

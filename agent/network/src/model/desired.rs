@@ -46,6 +46,16 @@ pub struct Overlay {
     pub peers: BTreeMap<Ipv4Addr, Peer>,
     /// Node address for each remote container address that local containers may reach.
     pub routes: BTreeMap<Ipv4Addr, Ipv4Addr>,
+    /// Overlay addresses of this node and its peers, by node address. A peer without an overlay
+    /// address may be too old to accept traffic from such addresses.
+    pub addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
+}
+
+impl Overlay {
+    /// Returns this node's overlay address. It is configured only while there are peers.
+    pub(crate) fn own_address(&self) -> Option<Ipv4Addr> {
+        self.addresses.get(&self.local_addr).copied().filter(|_| !self.peers.is_empty())
+    }
 }
 
 /// Another node in the overlay.

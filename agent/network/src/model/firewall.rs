@@ -139,6 +139,10 @@ pub(crate) struct OverlayPeers {
     pub(crate) local_addr: Ipv4Addr,
     /// Behind NAT, the local address that answers overlay probes for the advertised address.
     pub(crate) private_addr: Option<Ipv4Addr>,
+    /// This node's address inside the overlay. Always `None` for IPv6.
+    pub(crate) overlay_address: Option<Ipv4Addr>,
+    /// Peers without an overlay address. Host processes reach their containers from `local_addr`.
+    pub(crate) old_peers: BTreeSet<Ipv4Addr>,
     /// Address and conntrack mark of each peer.
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Node address for each remote container address.
@@ -253,7 +257,10 @@ impl FirewallModel {
                 };
                 Some((of?, *node))
             };
+            let is_old = |peer: &Ipv4Addr| !overlay.addresses.contains_key(peer);
             OverlayPeers {
+                overlay_address: overlay.own_address().filter(|_| family == Family::V4),
+                old_peers: overlay.peers.keys().copied().filter(is_old).collect(),
                 local_addr: overlay.local_addr,
                 private_addr: host.private_addr,
                 marks: marks.iter().collect(),

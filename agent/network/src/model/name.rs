@@ -47,9 +47,12 @@ impl InstanceNames {
 
     /// Returns whether the interface belongs to this instance.
     pub(crate) fn is_own(&self, device: &str) -> bool {
-        device == self.anchor()
-            || device == self.overlay()
-            || (device.len() == 14 && device.starts_with(&format!("sh{}", self.tag)))
+        device == self.anchor() || device == self.overlay() || self.is_veth(device)
+    }
+
+    /// Returns whether the interface is the host end of one of this instance's veth pairs.
+    pub(crate) fn is_veth(&self, device: &str) -> bool {
+        device.len() == 14 && device.starts_with(&format!("sh{}", self.tag))
     }
 }
 

@@ -217,8 +217,8 @@ pub(super) async fn add_route(
     netlink: &Handle,
     index: u32,
     address: IpAddr,
-    (node, mtu): NextHop,
-    source: Option<Ipv4Addr>,
+    NextHop { node, mtu, source }: NextHop,
+    advertised: Option<Ipv4Addr>,
 ) -> Result<(), NetworkError> {
     let route = match address {
         IpAddr::V4(address) => {
@@ -228,7 +228,7 @@ pub(super) async fn add_route(
                 .output_interface(index)
                 .onlink();
             // Send host traffic from this node's address so that replies can be routed back.
-            if let Some(source) = source {
+            if let Some(source) = source.or(advertised) {
                 route = route.pref_source(source);
             }
             route.build()
@@ -280,5 +280,6 @@ pub(super) async fn routes(
     let all = link::routes(netlink).await?;
     let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
     let own = all.into_iter().filter(|(net, device)| *device == index && is_host(net));
-    Ok(own.map(|(net, _)| (net.addr(), (Ipv4Addr::UNSPECIFIED, None))).collect())
+    let unknown = NextHop { node: Ipv4Addr::UNSPECIFIED, mtu: None, source: None };
+    Ok(own.map(|(net, _)| (net.addr(), unknown)).collect())
 }

@@ -139,7 +139,8 @@ pub(crate) fn overlay_port_squatter_receives_nothing() {
     let other = neighbour("up0", "192.0.2");
     let (local_addr, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
     let peers = [(peer, Peer { port: 2377, is_unresponsive: false })].into();
-    let overlay = Overlay { local_addr, peers, routes: Default::default() };
+    let overlay =
+        Overlay { local_addr, peers, routes: Default::default(), addresses: Default::default() };
     let desired = Desired { overlay: Some(overlay), ..desired() };
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();
@@ -157,7 +158,7 @@ pub(crate) fn overlay_port_squatter_receives_nothing() {
             squatter.set_nonblocking(true).unwrap();
             assert!(squatter.recv(&mut [0; 8]).is_err(), "{kind}");
             drop(squatter);
-            let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t filter"]);
+            let rules = || run("sh", &["-c", "nft list ruleset; iptables-save -t mangle"]);
             let accepts_peers = |rules: &String| {
                 rules.contains("@peers accept") || rules.contains("VXLAN-IN -s 192.0.2.2")
             };
@@ -192,7 +193,12 @@ const REMOTE_CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 77);
 /// Returns a desired state with one peer and a port published to the container's UDP port 53.
 fn with_peer() -> Desired {
     let peers = [(PEER, Peer { port: 2377, is_unresponsive: false })].into();
-    let overlay = Overlay { local_addr: NODE, peers, routes: [(REMOTE_CONTAINER, PEER)].into() };
+    let overlay = Overlay {
+        local_addr: NODE,
+        peers,
+        routes: [(REMOTE_CONTAINER, PEER)].into(),
+        addresses: Default::default(),
+    };
     let port = PublishedPort {
         protocol: Protocol::Udp,
         target: 53,
@@ -552,7 +558,7 @@ fn routing_state() -> BTreeSet<String> {
     let all = [
         run("ip", &["rule"]),
         run("ip", &["route", "show", "table", "all"]),
-        run("ip", &["-4", "-br", "address"]),
+        run("ip", &["-4", "-o", "address"]),
         fs::read_to_string(FORWARDING).unwrap(),
     ];
     // Ignore link-local addresses, which appear only after duplicate address detection.
@@ -580,6 +586,8 @@ pub(crate) fn restores_deleted_routes_and_rules() {
                     .map(|last| Ipv4Addr::new(10, 64, 0, last))
                     .zip(peer_addresses)
                     .collect(),
+                addresses: [(NODE, [169, 254, 192, 1].into()), (PEER, [169, 254, 192, 2].into())]
+                    .into(),
             };
             let desired = Desired { overlay: Some(overlay), ..desired() };
             let report = engine.apply(&desired).await.unwrap();
@@ -594,6 +602,7 @@ pub(crate) fn restores_deleted_routes_and_rules() {
                 "ip route flush table main proto static",
                 "ip route flush table main",
                 "ip route flush table all proto static; ip address flush scope global to 10.64.0.1",
+                "ip address flush to 169.254.192.1",
                 "echo 0 >/proc/sys/net/ipv4/ip_forward",
             ] {
                 run("sh", &["-c", command]);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use shoal_network::Desired;
 use shoal_proto::api::time::std_duration;
+use shoal_proto::net::NODE_SUBNET;
 use shoal_proto::v1::HttpRoute;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +27,8 @@ struct State {
     /// The drain timeout of each routed port, by task ID. Entries outlive their routes, because a
     /// service loses its routes at the moment that it is removed.
     tasks: BTreeMap<String, BTreeMap<u16, Duration>>,
-    /// The addresses from which proxies connect: those of the nodes and the gateways.
+    /// The addresses from which proxies connect, besides overlay addresses: those of the nodes and
+    /// the gateways.
     proxies: BTreeSet<Ipv4Addr>,
 }
 
@@ -79,7 +81,7 @@ impl IngressDrain {
             }
             let is_busy = tables.lines().filter_map(busy_connection).any(|(port, client)| {
                 ports.get(&port).is_some_and(|timeout| start.elapsed() < *timeout)
-                    && self.lock().proxies.contains(&client)
+                    && (NODE_SUBNET.contains(&client) || self.lock().proxies.contains(&client))
             });
             if !is_busy {
                 return;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -13,9 +13,9 @@ use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 use shoal_tests::{Agent, Host, TestCluster, timeout_multiplier, until};
 
-const MARKER: &[u8] = b"confidential-marker";
+pub(crate) const MARKER: &[u8] = b"confidential-marker";
 /// UDP port on which each [`Container`] listens.
-const PORT: u16 = 9000;
+pub(crate) const PORT: u16 = 9000;
 
 /// Runs `work` in a network namespace. Sockets stay in the namespace in which they are created.
 pub(crate) fn inside<T: Send>(namespace: &Path, work: impl FnOnce() -> T + Send) -> T {
@@ -48,13 +48,18 @@ pub(crate) fn create_network(manager: &Agent) {
 /// An idle container on the network `app`, in whose namespace the test opens sockets.
 pub(crate) struct Container {
     pub(crate) namespace: PathBuf,
-    address: Ipv4Addr,
-    socket: UdpSocket,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) socket: UdpSocket,
 }
 
 impl Container {
     pub(crate) fn run(agent: &Agent) -> Self {
         let id = agent.must(&["run", "-d", "--network", "app", "busybox", "sleep", "10000"]);
+        Self::find(agent, &id)
+    }
+
+    /// Opens a running container, which may be on another network.
+    pub(crate) fn find(agent: &Agent, id: &str) -> Self {
         let shown = agent.must(&["inspect", "--format", "api", id.trim()]);
         let shown: Value = serde_json::from_str(&shown).unwrap();
         let address = shown[0]["networks"][0]["address"].as_str().unwrap();
@@ -67,7 +72,7 @@ impl Container {
     }
 
     /// Returns whether a datagram with this payload has arrived. Consumes all datagrams.
-    fn has_received(&self, payload: &[u8]) -> bool {
+    pub(crate) fn has_received(&self, payload: &[u8]) -> bool {
         let (mut buffer, mut found) = ([0; 64], false);
         while let Ok(length) = self.socket.recv(&mut buffer) {
             found |= buffer[..length] == *payload;
@@ -108,12 +113,16 @@ impl Container {
 }
 
 /// Both ends of a TCP connection.
-pub(crate) struct Connection([TcpStream; 2]);
+pub(crate) struct Connection(pub(crate) [TcpStream; 2]);
 
 impl Connection {
     pub(crate) fn open(from: &Path, to: &Container) -> Self {
         let listener = inside(&to.namespace, || TcpListener::bind((to.address, 0)).unwrap());
-        let address = listener.local_addr().unwrap();
+        Self::through(from, listener.local_addr().unwrap(), &listener)
+    }
+
+    /// Connects to `address`, which must lead to `listener`.
+    pub(crate) fn through(from: &Path, address: SocketAddr, listener: &TcpListener) -> Self {
         let connect = || inside(from, || TcpStream::connect(address));
         let client = until("the containers connect", connect, Result::is_ok).unwrap();
         let connection = Self([client, listener.accept().unwrap().0]);

@@ -13,6 +13,7 @@ use crate::endpoint::frame::{
     IPV6_DESTINATION, IPV6_HOP_LIMIT, IPV6_NEXT_HEADER, IPV6_PAYLOAD, IPV6_SOURCE,
     NEIGHBOR_SOLICITATION, TCP, UDP,
 };
+use crate::endpoint::guard;
 use crate::kernel::ebpf::Test::{Is, IsSaved, Masked};
 use crate::kernel::ebpf::Value::{self, Byte, Digest, Half, Meta, Word};
 use crate::kernel::ebpf::{Arg, Field, Helper, Program};
@@ -32,7 +33,8 @@ const FRAGMENT_HEADER: u32 = 44;
 pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
     let mark = mark(&port.network);
     let switch = |p: &mut Program, restriction: u32| {
-        p.set_mark(mark | restriction);
+        p.set(Field::Mark, mark | restriction);
+        guard::vouch(p);
         p.redirect(Arg::Number(anchor));
     };
     Program::build(|p| {

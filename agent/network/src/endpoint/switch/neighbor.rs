@@ -10,6 +10,7 @@ use crate::endpoint::frame::{
     ARP, ARP_OPERATION, ARP_REPLY, ARP_SENDER, ARP_SENDER_MAC, DESTINATION_MAC, ETHER_TYPE, ICMPV6,
     IPV6_DESTINATION, IPV6_PAYLOAD, IPV6_SOURCE, NEIGHBOR_ADVERTISEMENT, SOURCE_MAC,
 };
+use crate::endpoint::guard;
 use crate::endpoint::veth::ROUTER;
 use crate::kernel::ebpf::Arg::{Buffer, Frame, Number, Saved};
 use crate::kernel::ebpf::Test::{Is, IsNot};
@@ -73,6 +74,7 @@ pub(super) fn advertise(p: &mut Program) {
     p.save(Returned);
     p.write(CHECKSUM, &[0xff, 0xff]);
     p.call(Helper::ReplaceChecksum, &[Frame, Number(CHECKSUM), none, Saved, none]);
+    guard::vouch(p);
     p.save(Meta(Field::IngressDevice));
     p.redirect(Saved);
 }

@@ -4,9 +4,11 @@
 
 mod cloud_metadata;
 mod filter;
+mod guard;
 mod nat;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use super::chains::{Chains, Table};
 use crate::model::firewall::{Family, FirewallModel, Subnet};
@@ -45,6 +47,8 @@ impl Rules {
             builder.untrack_auth_header();
         }
         builder.block_cloud_metadata();
+        builder.vouch();
+        builder.protect_overlay_address();
         builder.drop_forged_icmp_errors();
         builder.input();
         builder.idle_ports();
@@ -98,6 +102,10 @@ impl RuleBuilder<'_> {
             Family::V4 => "icmp",
             Family::V6 => "ipv6-icmp",
         }
+    }
+
+    fn overlay_address(&self) -> Option<Ipv4Addr> {
+        self.view.peers.as_ref()?.overlay_address
     }
 
     fn veths(&self) -> String {

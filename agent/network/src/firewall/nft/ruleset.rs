@@ -310,12 +310,19 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         chains.push_str(BLOCK_HOST_VXLAN);
     }
     let mut own_address = String::new();
+    let node_ip = view.peers.as_ref().and_then(|others| others.overlay_address);
+    let with_node_ip = |rules: &'static str| node_ip.map_or("", |_| rules);
     if let Some(others) = &view.peers {
         peer_elements = nodes(&mut text, others, peer_containers.placeholder);
         let shared = view.networks.iter().filter(|network| network.is_shared);
         let shared: Vec<String> = shared.map(|network| network.subnet.to_string()).collect();
         set(&mut text, "set overlay_subnets", "ADDRESS; flags interval", &shared);
         chains.push_str(OVERLAY);
+        if node_ip.is_some() {
+            let old: Vec<String> = others.old_peers.iter().map(ToString::to_string).collect();
+            set(&mut text, "set old_peers", "ipv4_addr", &old);
+            chains.push_str(chains::NODE_ADDRESS);
+        }
         if family == Family::V4 {
             chains.push_str(OVERLAY_V4);
             if let Some(private) = others.private_addr {
@@ -363,6 +370,14 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    REJECT_DNS\n", &reject_dns_rules(view))
+        .replace("    TO_THIS_NODE\n", with_node_ip(chains::TO_THIS_NODE))
+        .replace("    CHECK_NODE_SOURCE\n", with_node_ip(chains::CHECK_NODE_SOURCE))
+        .replace("    SNAT_HOST_PROCESSES\n", with_node_ip(chains::SNAT_HOST_PROCESSES))
+        .replace("NODE_IP", &node_ip.map(|ip| ip.to_string()).unwrap_or_default())
+        .replace("NODE_SUBNET", &shoal_proto::net::NODE_SUBNET.to_string())
+        .replace("FILTERED_CLASS", &conntrack_marks::filtered_class())
+        .replace("UNFILTERED_MARK", &format!("{:#x}", conntrack_marks::UNFILTERED_MARK))
+        .replace("HOST_BITS", &format!("{:#x}", !conntrack_marks::MARK_MASK))
         .replace("NO_ADDRESS", no_address)
         .replace("SYN_ACK_LABEL", &SYN_ACK_LABEL.to_string())
         .replace(

@@ -120,7 +120,15 @@ impl Assigned {
                 net::Peer { port, is_unresponsive: peer.heartbeat_expired },
             ))
         });
-        net::Overlay { local_addr: address, peers: peers.collect(), routes }
+        // A live node comes last, so that it overrides a dead node with the same address.
+        let mut known: Vec<_> = self.peers.values().collect();
+        known.sort_by_key(|peer| !peer.heartbeat_expired);
+        let addresses = known.into_iter().filter_map(|peer| {
+            let node = if peer.node_id == own { address } else { *nodes.get(&peer.node_id)? };
+            Some((node, peer.overlay_address.parse().ok()?))
+        });
+        let (peers, addresses) = (peers.collect(), addresses.collect());
+        net::Overlay { local_addr: address, peers, routes, addresses }
     }
 
     /// Returns the network that published ports forward to: the first with the highest gateway

@@ -1,5 +1,7 @@
 //! iptables rules for packet filtering and network isolation.
 
+use shoal_proto::net::NODE_SUBNET;
+
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::bytecode;
 use crate::firewall::iptables::chains::Table;
@@ -73,12 +75,18 @@ impl RuleBuilder<'_> {
         }
         if self.view.peers.is_some() {
             // The overlay is for container traffic. Nodes only probe it, with ICMP echo and with
-            // TCP connections that may be reset.
+            // TCP connections that may be reset. They connect to each other's overlay address.
+            let to = self.overlay_address().map(|own| format!("! -d {own} ")).unwrap_or_default();
             let (device, icmp) = (self.names.overlay(), self.icmp());
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
-            let reset = format!("-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
+            let reset =
+                format!("{to}-i {device} -p tcp {is_new} -j REJECT --reject-with tcp-reset");
             self.add(Table::Filter, "INPUT", reset);
-            self.add(Table::Filter, "INPUT", format!("-i {device} ! -p {icmp} {is_new} -j DROP"));
+            self.add(
+                Table::Filter,
+                "INPUT",
+                format!("{to}-i {device} ! -p {icmp} {is_new} -j DROP"),
+            );
         }
         let veths = self.veths();
         let icmp_errors: &[&str] = match self.view.family {
@@ -260,11 +268,12 @@ impl RuleBuilder<'_> {
     fn restrict_vxlan_to_peers(&mut self, others: &OverlayPeers) {
         let nodes = self.chains.named("VXLAN-IN");
         let rule = format!("-p udp -m udp --dport {} -j {nodes}", overlay::PORT);
-        self.add(Table::Filter, "INPUT", rule);
+        // The table that vouches for packets from the overlay must also check their sender.
+        self.add(Table::Mangle, "INPUT", rule);
         for (peer, _) in others.marks.iter().filter(|_| others.accept_vxlan) {
-            self.add(Table::Filter, "VXLAN-IN", format!("-s {peer} -j RETURN"));
+            self.add(Table::Mangle, "VXLAN-IN", format!("-s {peer} -j RETURN"));
         }
-        self.add(Table::Filter, "VXLAN-IN", "-j DROP".to_owned());
+        self.add(Table::Mangle, "VXLAN-IN", "-j DROP".to_owned());
         // Track only the inner packets, not the encapsulating ones.
         if others.marks.is_empty() {
             return;
@@ -419,8 +428,11 @@ impl RuleBuilder<'_> {
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
-        for (peer, _) in others.marks.iter().filter(|_| view.family == Family::V4) {
-            self.add(Table::Filter, "OVERLAY-IN", format!("-s {peer} -j ACCEPT"));
+        if view.family == Family::V4 {
+            self.add(Table::Filter, "OVERLAY-IN", format!("-s {NODE_SUBNET} -j ACCEPT"));
+            for (peer, _) in &others.marks {
+                self.add(Table::Filter, "OVERLAY-IN", format!("-s {peer} -j ACCEPT"));
+            }
         }
         self.add(Table::Filter, "OVERLAY-IN", "-j DROP".to_owned());
     }
@@ -460,5 +472,8 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Raw, "ANTISPOOF", |one| {
             format!("-s {} -j {rpf_check}", one.subnet)
         });
+        if self.overlay_address().is_some() {
+            self.add(Table::Raw, "ANTISPOOF", format!("-s {NODE_SUBNET} -j {rpf_check}"));
+        }
     }
 }

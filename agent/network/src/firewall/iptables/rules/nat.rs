@@ -1,9 +1,9 @@
 //! iptables rules for NAT and for the marks that route replies.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use shoal_proto::net::WIREGUARD_PORT;
+use shoal_proto::net::{NODE_SUBNET, WIREGUARD_PORT};
 
 use super::{FROM_LOCAL_PROCESS, RuleBuilder};
 use crate::firewall::iptables::chains::Table;
@@ -246,6 +246,7 @@ impl RuleBuilder<'_> {
     /// Rewrites the source of overlay traffic to this node's advertised address when replies would
     /// not return otherwise. This covers peers that are forwarded back to their own containers,
     /// host processes, and containers on the node-local network, whose subnet exists on every node.
+    /// Host processes get the overlay address instead wherever the peer accepts it.
     fn overlay_snat(&mut self, others: &OverlayPeers) {
         let mut nodes = BTreeMap::new();
         for (address, node) in &others.container_nodes {
@@ -256,8 +257,19 @@ impl RuleBuilder<'_> {
         for (node, chain) in nodes {
             self.add(Table::Nat, "POSTROUTING", format!("-s {node} -o {device} -j {chain}"));
         }
-        let own = format!("-m addrtype --src-type LOCAL -j SNAT --to-source {}", others.local_addr);
-        self.add(Table::Nat, "POSTROUTING", format!("-o {device} {own}"));
+        let from_host = |to: String, source: Ipv4Addr| {
+            format!("{to}-o {device} -m addrtype --src-type LOCAL -j SNAT --to-source {source}")
+        };
+        let mut rules = Vec::new();
+        if let Some(own) = others.overlay_address {
+            let old = others.container_nodes.iter().filter(|(_, at)| others.old_peers.contains(at));
+            rules.extend(old.map(|(to, _)| from_host(format!("-d {to} "), others.local_addr)));
+            let shared = self.view.networks.iter().filter(|one| one.is_shared);
+            let subnets = shared.map(|one| one.subnet).chain([NODE_SUBNET.into()]);
+            rules.extend(subnets.map(|to| from_host(format!("-d {to} "), own)));
+        }
+        rules.push(from_host(String::new(), others.local_addr));
+        rules.into_iter().for_each(|rule| self.add(Table::Nat, "POSTROUTING", rule));
         let (first, last) = self.view.source_ports.possible.clone().into_inner();
         for Subnet { subnet, .. } in self.view.networks.iter().filter(|one| !one.is_shared) {
             let (from, to) = (format!("-s {subnet} -o {device}"), others.local_addr);

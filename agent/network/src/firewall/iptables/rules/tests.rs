@@ -142,6 +142,8 @@ fn rejects_ports_without_endpoints_per_protocol() {
 fn others(home: IpAddr) -> OverlayPeers {
     let node = |last: u8| Ipv4Addr::new(192, 0, 2, last);
     OverlayPeers {
+        overlay_address: home.is_ipv4().then_some(Ipv4Addr::new(169, 254, 192, 1)),
+        old_peers: [node(12)].into(),
         private_addr: None,
         stale_endpoints: Default::default(),
         accept_vxlan: true,
@@ -235,13 +237,10 @@ fn removes_obsolete_chains_and_jumps() {
     let text = restore_script::incremental(&chains(), &rules(&with), &alone);
     let (_, mangle) = text.split_once("*mangle\n").unwrap();
     let (mangle, _) = mangle.split_once("COMMIT\n").unwrap();
-    assert_eq!(
-        mangle,
-        ":SHOAL-MARK-PEER - [0:0]\n:SHOAL-OUTPUT - [0:0]\n:SHOAL-POSTROUTING - [0:0]\n\
-         :SHOAL-PREROUTING - [0:0]\n-D OUTPUT -j SHOAL-OUTPUT\n\
-         -D POSTROUTING -j SHOAL-POSTROUTING\n-D PREROUTING -j SHOAL-PREROUTING\n\
-         -X SHOAL-MARK-PEER\n-X SHOAL-OUTPUT\n-X SHOAL-POSTROUTING\n-X SHOAL-PREROUTING\n"
-    );
+    for line in ["-D OUTPUT -j SHOAL-OUTPUT\n", "-X SHOAL-OUTPUT\n", "-X SHOAL-MARK-PEER\n"] {
+        assert!(mangle.contains(line), "{mangle}");
+    }
+    assert!(!mangle.contains("-D PREROUTING") && !mangle.contains("SHOAL-FORWARD"), "{mangle}");
     assert!(text.contains("-X SHOAL-VXLAN-IN\n"), "{text}");
 }
 

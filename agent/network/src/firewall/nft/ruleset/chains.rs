@@ -39,6 +39,8 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 ///
 /// Overlay traffic is not load balanced again: a service's former address may still be a task's.
 ///
+/// The forward chain vouches for the packets that it does not drop ([`crate::endpoint::guard`]).
+///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
 /// - The input chain runs before other firewalls, so that ports without endpoints reject rather
@@ -104,6 +106,7 @@ pub(super) const CHAINS: &str = r#"
   chain input {
     type filter hook input priority filter - 1; policy accept;
     BETWEEN_NODES
+    TO_THIS_NODE
     REJECT_OVERLAY_TO_HOST
     DROP_FORGED_ICMP
     iifname "VETHS" ICMP_ERRORS ct state != { established, related } drop
@@ -138,6 +141,8 @@ pub(super) const CHAINS: &str = r#"
   }
   chain forward {
     type filter hook forward priority filter; policy accept;
+    oifname "VETHS" meta priority set "FILTERED_CLASS"
+    oifname "OVERLAY_DEVICE" meta priority set "FILTERED_CLASS"
     BLOCK_CONTAINER_VXLAN
     BLOCK_RELAYED_VXLAN
     tcp flags & (syn | ack) == syn ct direction reply ct status dnat FAMILY saddr @subnets drop
@@ -211,8 +216,8 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 /// IPv4-only overlay chains.
 ///
 /// Traffic is source-translated to this node's advertised address in three cases: a peer is
-/// forwarded back to its own container and would receive the reply directly; a host process sends
-/// from an address that peers do not know, such as a gateway; or a container is on the node-local
+/// forwarded back to its own container and would receive the reply directly; a host process
+/// cannot use the overlay address, as in probes and toward old peers; or a container is on the node-local
 /// network. That subnet exists on every node, so ICMP errors and fragments would be mixed up with
 /// another container's. Replies to reachability probes return through the overlay.
 ///
@@ -223,6 +228,7 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @peer_containers snat FAMILY to OWN_ADDRESS
+    SNAT_HOST_PROCESSES
     oifname "OVERLAY_DEVICE" fib saddr type local snat FAMILY to OWN_ADDRESS
     oifname "OVERLAY_DEVICE" FAMILY saddr @subnets FAMILY saddr != @overlay_subnets goto snat_to_node
   }
@@ -308,7 +314,29 @@ pub(super) const DROP_OVERLAY_TRANSIT: &str = r#"    iifname "OVERLAY_DEVICE" oi
 "#;
 
 /// Allows host processes on peers to reach all containers over IPv4.
-pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept\n";
+pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr @peers FAMILY daddr @subnets accept
+    iifname \"OVERLAY_DEVICE\" oifname != \"ANCHOR\" FAMILY saddr NODE_SUBNET FAMILY daddr @subnets accept\n";
+
+/// Lets only nodes open connections to this node's overlay address. Runs before DNAT, because
+/// published ports cover every local address.
+pub(super) const NODE_ADDRESS: &str = r#"  chain protect_node {
+    type filter hook prerouting priority mangle; policy accept;
+    ip daddr != NODE_IP accept
+    iifname "OVERLAY_DEVICE" ip saddr NODE_SUBNET accept
+    iifname "OVERLAY_DEVICE" ct state established,related accept
+    iifname "VETHS" ct state established,related accept
+    iifname != "lo" drop
+  }
+"#;
+/// Exempts connections between overlay addresses from [`REJECT_OVERLAY_TO_HOST`].
+pub(super) const TO_THIS_NODE: &str = "    ip daddr NODE_IP goto idle_ports\n";
+/// Keeps hosts on the LAN from spoofing an overlay address.
+pub(super) const CHECK_NODE_SOURCE: &str =
+    "    ip saddr NODE_SUBNET iifname != \"OVERLAY_DEVICE\" goto rpf_check\n";
+/// Gives host processes the overlay address even if they chose another source, as they do for a VIP.
+pub(super) const SNAT_HOST_PROCESSES: &str = r#"    oifname "OVERLAY_DEVICE" ip daddr NODE_SUBNET fib saddr type local snat ip to NODE_IP
+    oifname "OVERLAY_DEVICE" ip daddr @overlay_subnets rt ip nexthop != @old_peers fib saddr type local snat ip to NODE_IP
+"#;
 
 /// Allows neighbor discovery, which uses multicast (RFC 4861). Drops other link-local traffic from
 /// containers, which would match no network's rules.
@@ -318,15 +346,17 @@ pub(super) const NEIGHBOURS: &str = "    \
 
 /// Anti-spoofing rules that run before conntrack. Containers may send only from their own
 /// addresses, and hosts on the LAN may not use them. rp_filter is not enough: IPv6 has none, and
-/// the host may force loose mode.
+/// the host may force loose mode. The first rule clears the mark of [`crate::endpoint::guard`].
 pub(super) const ANTISPOOF: &str = r#"
   chain antispoof {
     type filter hook prerouting priority raw; policy accept;
+    meta mark and MASK == UNFILTERED_MARK meta mark set meta mark and HOST_BITS
     UNTRACK_AUTH_HEADER
     iifname "VETHS" goto rpf_check
     UNTRACK_VXLAN_IN
     PEER_ZONES
     FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto rpf_check
+    CHECK_NODE_SOURCE
   }
   chain rpf_check {
     NO_ADDRESSfib saddr . iif oif missing drop

@@ -131,8 +131,14 @@ fn overlay_with(nodes: &[u8], containers: &[Ipv4Addr]) -> (Overlay, Marks) {
     let node = |last: &u8| Ipv4Addr::new(192, 0, 2, *last);
     let peers = nodes.iter().map(|last| (node(last), Peer { port: 2377, is_unresponsive: false }));
     let routes = containers.iter().map(|address| (*address, node(&nodes[0])));
-    let overlay =
-        Overlay { local_addr: node(&11), peers: peers.collect(), routes: routes.collect() };
+    // Only this node and the first peer have an overlay address.
+    let addresses = [11, 12].map(|last| (node(&last), Ipv4Addr::new(169, 254, 192, last))).into();
+    let overlay = Overlay {
+        local_addr: node(&11),
+        peers: peers.collect(),
+        routes: routes.collect(),
+        addresses,
+    };
     let mut marks = Marks::default();
     marks.update(&overlay.peers.keys().copied().collect());
     (overlay, marks)
