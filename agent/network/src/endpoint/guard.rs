@@ -3,8 +3,8 @@
 //! Any program can flush the firewall, and the agent may not be running to restore it. Every veth
 //! and the overlay interface therefore have two filters that depend on the firewall's cooperation:
 //!
-//! - A received packet gets [`UNFILTERED_MARK`]. Unless the firewall clears the mark, a routing rule
-//!   discards the packet, so that it cannot take the default route in plaintext.
+//! - A received packet gets [`UNFILTERED_MARK`]. Unless the firewall clears the mark, a routing
+//!   rule discards the packet, so that it cannot take the default route in plaintext.
 //! - A forwarded packet is transmitted only if the firewall has given it [`FILTERED_PRIORITY`].
 //!
 //! Traffic to and from the host's own processes is not forwarded, and keeps working.

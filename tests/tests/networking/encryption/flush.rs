@@ -124,8 +124,8 @@ fn a_firewall_flush_exposes_no_traffic_and_no_container() {
          --stop-grace-period 0s --update-monitor 0s busybox sleep 10000",
     );
     let web = Container::find(worker, &must(worker, "ps -q --filter name=web"));
-    let stranger = must(worker, "run -d --network other --ip6 fd00:77::9 busybox sleep 10000");
-    let stranger = Container::find(worker, &stranger);
+    let outsider = must(worker, "run -d --network other --ip6 fd00:77::9 busybox sleep 10000");
+    let outsider = Container::find(worker, &outsider);
     let lan = cluster.switch.host(9);
     shell(&lan, "ip address add 10.77.0.200 dev lo");
     let intruders = [lan.address().parse().unwrap(), Ipv4Addr::new(10, 77, 0, 200)]
@@ -133,11 +133,11 @@ fn a_firewall_flush_exposes_no_traffic_and_no_container() {
     lan.add_ipv6();
     shell(&lan, &format!("ip route add fd00:77::/64 via {}", worker.host.add_ipv6()));
     let intruder6 = inside(&lan.namespace(), || UdpSocket::bind("[::]:0").unwrap());
-    let victim6 = inside(&stranger.namespace, || UdpSocket::bind("[fd00:77::9]:0").unwrap());
+    let victim6 = inside(&outsider.namespace, || UdpSocket::bind("[fd00:77::9]:0").unwrap());
     victim6.set_read_timeout(Some(SILENCE)).unwrap();
     let assert_closed = |router: &Host, when: &str| {
         shell(&lan, &format!("ip route replace {} via {}", web.address, router.address()));
-        for from in intruders.iter().chain([&stranger.socket]) {
+        for from in intruders.iter().chain([&outsider.socket]) {
             let _ = from.send_to(b"intrusion", (web.address, PORT));
         }
         assert!(!web.has_received(b"intrusion"), "the container is open after {when}");

@@ -1,7 +1,7 @@
 //! iptables rules that cooperate with [`crate::endpoint::guard`] and protect the overlay address.
 //!
-//! Tables can be flushed one by one, and a host's ACCEPT rule can skip the engine's `filter` chains.
-//! All of these rules are therefore in `mangle`, with the marks that route replies.
+//! Tables can be flushed one by one, and a host's ACCEPT rule can skip the engine's `filter`
+//! chains. All of these rules are therefore in `mangle`, with the marks that route replies.
 
 use shoal_proto::net::NODE_SUBNET;
 

@@ -217,9 +217,9 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 ///
 /// Traffic is source-translated to this node's advertised address in three cases: a peer is
 /// forwarded back to its own container and would receive the reply directly; a host process
-/// cannot use the overlay address, as in probes and toward old peers; or a container is on the node-local
-/// network. That subnet exists on every node, so ICMP errors and fragments would be mixed up with
-/// another container's. Replies to reachability probes return through the overlay.
+/// cannot use the overlay address, as in probes and toward old peers; or a container is on the
+/// node-local network. That subnet exists on every node, so ICMP errors and fragments would be
+/// mixed up with another container's. Replies to reachability probes return through the overlay.
 ///
 /// ICMP errors also return through the overlay, because they quote user data.
 ///
@@ -333,7 +333,7 @@ pub(super) const TO_THIS_NODE: &str = "    ip daddr NODE_IP goto idle_ports\n";
 /// Keeps hosts on the LAN from spoofing an overlay address.
 pub(super) const CHECK_NODE_SOURCE: &str =
     "    ip saddr NODE_SUBNET iifname != \"OVERLAY_DEVICE\" goto rpf_check\n";
-/// Gives host processes the overlay address even if they chose another source, as they do for a VIP.
+/// Gives host processes the overlay address even if they chose another source, as for a VIP.
 pub(super) const SNAT_HOST_PROCESSES: &str = r#"    oifname "OVERLAY_DEVICE" ip daddr NODE_SUBNET fib saddr type local snat ip to NODE_IP
     oifname "OVERLAY_DEVICE" ip daddr @overlay_subnets rt ip nexthop != @old_peers fib saddr type local snat ip to NODE_IP
 "#;
