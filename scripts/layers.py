@@ -9,7 +9,8 @@ from pathlib import Path
 # before it. Every module of these directories must be listed.
 LAYERS = {
     "agent/src": "host config < cluster < engine < distribution < session metrics < api < server < daemon",
-    "agent/src/engine": "client_disconnect < node < container < task < standalone < build backup volume_steps < ops",
+    "agent/src/engine": "client_disconnect < node < container < task < standalone < helper"
+    " < build backup volume_steps < ops",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"

@@ -24,7 +24,6 @@ mod init_config;
 mod lease;
 mod log;
 mod runtime;
-mod sandbox;
 mod sealed_binary;
 mod shim;
 mod shim_protocol;
@@ -52,7 +51,6 @@ pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::{Runtime, RuntimeConfig};
-pub use sandbox::{SandboxAccess, SandboxCommand, SandboxProcess};
 pub use sys::{
     configure_heap, load_classifier, refuse_descriptors, trim_heap, unacknowledged_bytes,
 };
@@ -98,5 +96,4 @@ pub fn set_inherited_fds_cloexec() -> Result<(), RuntimeError> {
 pub fn run_if_shim() {
     shim::run_if_shim();
     archive::run_if_helper();
-    sandbox::run_if_helper();
 }

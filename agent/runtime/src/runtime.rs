@@ -26,7 +26,6 @@ use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::rootfs::file_owner::owner;
 use crate::rootfs::upperdir_lock;
 use crate::rootfs::volume_populate::{VolumeFiles, populate_volumes};
-use crate::sandbox::{SandboxCommand, SandboxProcess};
 use crate::security::seccomp::Program;
 use crate::security::{apparmor, capability};
 use crate::shim_protocol::{self, Request};
@@ -296,15 +295,6 @@ impl Runtime {
         let started =
             ArchiveProcess::start(&program, &files, layer, archive, origins, &self.shared.copies);
         started.await.map_err(system("start the archive process"))
-    }
-
-    /// Starts a host program in a sandbox.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the helper cannot be started. The helper reports its own errors on standard error.
-    pub async fn sandbox(&self, command: &SandboxCommand) -> std::io::Result<SandboxProcess> {
-        SandboxProcess::start(&self.shared.spawner.binary().path(), command).await
     }
 
     /// Returns the mounted files of a created or running container.

@@ -292,6 +292,10 @@ impl<'a> Shim<'a> {
             let ready = self.wait_for_events();
             let has = |wanted| ready.iter().any(|(token, _)| *token == wanted);
             self.relay.handle(&ready);
+            if std::mem::take(&mut self.relay.has_lost_owner) {
+                // This fails only if init has already exited.
+                let _ = self.init.signal(libc::SIGKILL);
+            }
             self.read_requests(&ready);
             if has(Token::Listener) {
                 self.accept();

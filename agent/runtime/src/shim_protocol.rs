@@ -56,7 +56,8 @@ pub(crate) enum Request {
     Exec,
     /// Sets the container's lease. The payload is the expiry time in milliseconds since boot.
     Lease,
-    /// Attaches to stdio. The first payload byte is 1 to attach stdin, otherwise 0.
+    /// Attaches to stdio. The payload has one byte, 0 or 1, for each of: attach stdin, never drop
+    /// output, kill the container on disconnect.
     Attach,
     /// Requests the held socket, whose descriptor follows the response.
     HeldSocket,

@@ -5,6 +5,7 @@
 
 mod dump;
 mod error;
+mod locks;
 mod restic;
 mod scratch;
 mod secrets;
@@ -16,8 +17,8 @@ use std::time::Duration;
 use shoal_files::free_space::has_free_space;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupSecrets, VolumeSnapshot};
-use shoal_runtime::SandboxAccess;
 
+use super::helper::MountAccess;
 use super::node::Node;
 pub(crate) use error::BackupError;
 use restic::Restic;
@@ -45,7 +46,7 @@ impl<'a> Backup<'a> {
         job: &BackupJob,
         secrets: &BackupSecrets,
     ) -> Result<Self, BackupError> {
-        let restic = Restic::new(node, location(job), secrets, SandboxAccess::Write)?;
+        let restic = Restic::new(node, location(job), secrets, MountAccess::Write)?;
         Ok(Self { node, restic, policy: job.policy.clone().unwrap_or_default() })
     }
 
@@ -91,12 +92,12 @@ impl<'a> Backup<'a> {
         let tag = format!("--tag={}{}", snapshots::NODE_TAG, self.node.name);
         let args = ["backup", "--json", "--quiet", HOST, &tag, path];
         let done =
-            self.restic.output(&args, Some((&source, path, SandboxAccess::Read)), None).await?;
+            self.restic.output(&args, Some((&source, path, MountAccess::Read)), None).await?;
         let is_live = !self.policy.stop && self.policy.dump.is_none();
         match (done.code, snapshots::created_id(&done.stdout)) {
-            (Some(0), Some(id)) => Ok((id, None)),
+            (0, Some(id)) => Ok((id, None)),
             // A running service may delete files while they are being read.
-            (Some(EXIT_INCOMPLETE), Some(id)) if is_live => Ok((id, Some(done.message))),
+            (EXIT_INCOMPLETE, Some(id)) if is_live => Ok((id, Some(done.message))),
             (_, Some(id)) => {
                 self.restic.run(&["forget", "--quiet", &id]).await?;
                 Err(done.into_error())
@@ -136,7 +137,7 @@ pub(crate) async fn list(
     location: &str,
     secrets: &BackupSecrets,
 ) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    snapshots::list(&Restic::new(node, location, secrets, SandboxAccess::Read)?).await
+    snapshots::list(&Restic::new(node, location, secrets, MountAccess::Read)?).await
 }
 
 /// Restores a snapshot into the empty directory `dir` and verifies the files. Returns its ID.
@@ -146,19 +147,23 @@ pub(crate) async fn restore(
     secrets: &BackupSecrets,
     dir: &Path,
 ) -> Result<String, BackupError> {
-    let restic = Restic::new(node, location(job), secrets, SandboxAccess::Read)?;
+    let restic = Restic::new(node, location(job), secrets, MountAccess::Read)?;
     let snapshot = snapshots::select(snapshots::list(&restic).await?, &job.snapshot)?;
     if snapshot.dump && !job.accept_dump {
         return Err(BackupError::IsDump(snapshot.id));
     }
-    let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/", &snapshot.id];
+    let path = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
+    // A forged snapshot can contain other paths than it declares, such as files in /proc.
+    let include = format!("--include={path}");
+    let mut args =
+        vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/", &include, &snapshot.id];
     // Available since restic 0.15.
     if restic.run(&["restore", "--help"]).await?.contains("--sparse") {
         args.push("--sparse");
     }
-    let path = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
+    let files = Some((dir, path, MountAccess::Write));
     tokio::select! {
-        done = restic.output(&args, Some((dir, path, SandboxAccess::Write)), None) => done?.success()?,
+        done = restic.output(&args, files, None) => done?.success()?,
         () = until_disk_full(dir) => return Err(BackupError::DiskFull),
     };
     Ok(snapshot.id)

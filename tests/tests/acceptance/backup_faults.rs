@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, timeout_multiplier, until};
 
-use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, in_volume};
+use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, helper_of, in_volume};
 
 fn repository(agent: &Agent) -> String {
     let dir = agent.dir().join("backups");
@@ -26,18 +26,6 @@ fn wait_for(what: &str, is_done: impl Fn() -> bool) {
         assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         std::thread::sleep(Duration::from_secs(1));
     }
-}
-
-/// Waits until the agent runs restic with `argument`, and returns the process's /proc directory.
-fn restic_of(agent: &Agent, argument: &str) -> PathBuf {
-    let parent = format!("PPid:\t{}\n", agent.pid());
-    let has = |dir: &Path, file, text: &str| {
-        fs::read_to_string(dir.join(file)).is_ok_and(|all| all.contains(text))
-    };
-    let find = || {
-        entries("/proc").find(|dir| has(dir, "cmdline", argument) && has(dir, "status", &parent))
-    };
-    until("restic is running", find, Option::is_some).unwrap()
 }
 
 fn signal(process: &Path, signal: &str) {
@@ -166,11 +154,11 @@ fn restore_survives_the_loss_of_restic_the_target_the_leader_or_the_source() {
         client.env("SHOAL_HOST", format!("unix://{}", manager.socket().display()));
         client.args(["volume", "restore", "-f", "app_data", "--node", ["w1", "w2"][target]]);
         let mut client = client.spawn().unwrap();
-        let restic = restic_of(&workers[target], "--verify");
+        let restic = helper_of(&workers[target], "--verify");
         signal(&restic, "-STOP");
         assert!(!fs::read_to_string(restic.join("cmdline")).unwrap().contains(PASSWORD));
         let sees = |path: &str| restic.join("root").join(path).exists();
-        assert!(sees("data") && !["etc/passwd", "var", "proc"].into_iter().any(sees));
+        assert!(sees("data") && !["etc/passwd", "var", "bin/sh"].into_iter().any(sees));
         match victim {
             "restic" => signal(&restic, "-KILL"),
             "target" => {

@@ -1,6 +1,7 @@
 //! Backups and restores with the real restic and a repository in a directory.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use shoal_tests::{Agent, Output, serial_guard, skip, until};
 
@@ -37,6 +38,19 @@ pub(crate) fn in_volume(agent: &Agent, script: &str) -> String {
     let done = exec(script);
     assert_eq!(done.code, 0, "{done:?}");
     done.stdout
+}
+
+/// Waits until the agent runs restic with `argument`, and returns the process's /proc directory.
+pub(crate) fn helper_of(agent: &Agent, argument: &str) -> PathBuf {
+    let scratch = format!("{}/data/backup/", agent.dir().file_name().unwrap().display());
+    let has = |dir: &Path, file, text: &str| {
+        fs::read_to_string(dir.join(file)).is_ok_and(|all| all.contains(text))
+    };
+    let find = || {
+        let mut all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
+        all.find(|dir| has(dir, "cmdline", argument) && has(dir, "mountinfo", &scratch))
+    };
+    until("restic is running", find, Option::is_some).unwrap()
 }
 
 #[test]

@@ -12,6 +12,9 @@ use crate::spec::{
     TRUSTED_SYMLINKS,
 };
 
+/// Mount flag that disables following symlinks (mount(2)).
+pub(super) const MS_NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
+
 /// The parsed options of one mount.
 pub(super) struct Options {
     pub(super) flags: MsFlags,
@@ -57,6 +60,7 @@ impl Options {
                 "nosuid" | "rnosuid" => MsFlags::MS_NOSUID,
                 "nodev" | "rnodev" => MsFlags::MS_NODEV,
                 "noexec" | "rnoexec" => MsFlags::MS_NOEXEC,
+                "nosymfollow" => MS_NOSYMFOLLOW,
                 "noatime" => MsFlags::MS_NOATIME,
                 "nodiratime" => MsFlags::MS_NODIRATIME,
                 "relatime" => MsFlags::MS_RELATIME,

@@ -25,7 +25,7 @@ use shoal_files::MountEntry;
 use shoal_files::SafeDir;
 use shoal_files::symlink_safe_path::open_no_symlinks;
 
-use super::mount_options::Options;
+use super::mount_options::{MS_NOSYMFOLLOW, Options};
 use super::nested_mounts::{
     MountPoint, MountTracker, image_symlink_error, inside_procfs_error, is_kernel_path,
 };
@@ -319,12 +319,24 @@ fn attach(
     let is_isolated =
         propagation.contains(MsFlags::MS_REC) && !propagation.contains(MsFlags::MS_SHARED);
     nesting.has_shared |= !is_isolated;
+    if options.flags.contains(MS_NOSYMFOLLOW) {
+        forbid_symlinks(tree)?;
+    }
     let restrictions = options.flags - MsFlags::MS_BIND - MsFlags::MS_REC;
     if !restrictions.is_empty() {
         let is_recursive = options.flags.contains(MsFlags::MS_REC) && !options.top_only;
         restrict_mount(tree.as_fd(), restrictions, is_recursive)?;
     }
     Ok(())
+}
+
+/// Sets `nosymfollow` on an attached mount. mount_setattr(2) supports it only since Linux 5.14.
+fn forbid_symlinks(tree: &OwnedFd) -> io::Result<()> {
+    // A remount clears the restrictions that it does not repeat. statvfs(3) uses the same bits.
+    let current = MsFlags::from_bits_retain(rustix::fs::fstatvfs(tree)?.f_flag.bits() as _);
+    let kept = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MS_NOSYMFOLLOW | (current & kept);
+    Ok(mount(NONE, &by_fd(tree), NONE, flags, NONE)?)
 }
 
 /// Mounts a new filesystem. It is first mounted at the trusted host directory `scratch`, so that

@@ -27,7 +27,7 @@ impl Runtime {
         id: &str,
         with_input: bool,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        self.open_console(id, [with_input, false]).await
+        self.open_console(id, [with_input, false, false]).await
     }
 
     /// Attaches to the container's stdio with backpressure. Unlike [`Self::attach`], a slow reader
@@ -41,13 +41,26 @@ impl Runtime {
         id: &str,
         with_input: bool,
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
-        self.open_console(id, [with_input, true]).await
+        self.open_console(id, [with_input, true, false]).await
+    }
+
+    /// Attaches like [`Self::attach_lossless`], and ties the container to the connection: the shim
+    /// kills the container when the streams are dropped or this process exits.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the container does not exist or has exited.
+    pub async fn attach_as_owner(
+        &self,
+        id: &str,
+    ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
+        self.open_console(id, [false, true, true]).await
     }
 
     async fn open_console(
         &self,
         id: &str,
-        flags: [bool; 2],
+        flags: [bool; 3],
     ) -> Result<(ConsoleReader, ConsoleWriter), RuntimeError> {
         let this = self.clone();
         let name = id.to_owned();

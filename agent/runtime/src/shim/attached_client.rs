@@ -37,6 +37,8 @@ pub(super) struct Client {
     pub(super) has_stdin: bool,
     /// Whether the client must receive all output. It is never disconnected for being slow.
     pub(super) is_lossless: bool,
+    /// Whether the container is killed when this client disconnects.
+    pub(super) is_owner: bool,
     waits_since: Option<Instant>,
     gone: bool,
 }
@@ -51,6 +53,7 @@ impl Client {
             partial: Vec::new(),
             has_stdin,
             is_lossless: false,
+            is_owner: false,
             waits_since: None,
             gone: false,
         })

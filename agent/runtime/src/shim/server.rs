@@ -200,6 +200,7 @@ impl Shim<'_> {
         }
         if let Ok(mut client) = Client::new(connection, brings_input) {
             client.is_lossless = payload.get(1) == Some(&1);
+            client.is_owner = payload.get(2) == Some(&1);
             self.relay.attach(client);
         }
     }

@@ -45,6 +45,8 @@ pub(super) struct Relay {
     /// The process, if it is tied to its client as an exec is. It blocks on a slow client and is
     /// hung up when the client disconnects.
     pub(super) follows_client: Option<Process>,
+    /// Whether a client that owns the container has disconnected.
+    pub(super) has_lost_owner: bool,
     clients: Vec<Client>,
     sink: Option<Sink>,
 }
@@ -71,6 +73,7 @@ impl Relay {
             close_input: false,
             input_once: false,
             follows_client: None,
+            has_lost_owner: false,
             clients: Vec::new(),
             sink,
         })
@@ -183,6 +186,7 @@ impl Relay {
                 client.disconnect_if_stalled(now);
             }
             left |= client.is_gone();
+            self.has_lost_owner |= client.is_gone() && client.is_owner;
             input_ended |= client.is_gone() && client.has_stdin;
             !client.is_gone()
         });

@@ -4,6 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::secrets::ALLOWED_VARIABLES;
+use crate::engine::helper::HelperError;
+
 /// Why a backup, a restore or a listing of snapshots failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
@@ -14,7 +17,7 @@ pub(crate) enum BackupError {
     #[error("the repository must be an absolute directory or start with s3:")]
     Location,
     #[error("cannot run restic: {0}")]
-    Process(#[source] io::Error),
+    Process(#[from] HelperError),
     #[error("restic {command} failed: {message}")]
     Restic { command: String, message: String },
     #[error("cannot open the repository: {open}; creating it failed too: {init}")]
@@ -33,6 +36,12 @@ pub(crate) enum BackupError {
         "line {0} of the credentials secret is invalid; expected a variable such as AWS_ACCESS_KEY_ID=VALUE"
     )]
     Credentials(usize),
+    #[error(
+        "the credentials secret sets {0}, which is not supported; remove it with \"ctl secret \
+         update\"; valid variables: {valid}",
+        valid = ALLOWED_VARIABLES.join(", ")
+    )]
+    Variable(String),
     #[error("cannot run the dump command: no running task of service {0} mounts the volume")]
     NoTask(String),
     #[error("the dump command failed, so no snapshot was created: {0}")]

@@ -1,36 +1,24 @@
-//! Runs restic in a sandbox that contains one repository and at most one volume. Works with restic
+//! Runs restic in a helper container with one repository and at most one volume. Works with restic
 //! 0.14 and later.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use shoal_proto::v1::BackupSecrets;
-use shoal_runtime::{SandboxAccess, SandboxCommand};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use shoal_runtime::ConsoleEvent;
 
 use super::scratch::Scratch;
-use super::{BackupError, secrets};
+use super::{BackupError, locks, secrets};
+use crate::engine::helper::{self, HelperCommand, HelperError, HelperProcess, MountAccess};
 use crate::engine::node::Node;
 
-/// Host paths for shared libraries, name resolution and CA certificates. Missing paths are skipped.
-const SYSTEM_PATHS: [&str; 12] = [
-    "/usr",
-    "/lib",
-    "/lib64",
-    "/dev/null",
-    "/dev/urandom",
-    "/etc/hosts",
-    "/etc/resolv.conf",
-    "/etc/nsswitch.conf",
-    "/etc/ssl/certs",
-    "/etc/pki/tls/certs",
-    "/etc/pki/ca-trust",
-    "/etc/ca-certificates",
-];
+/// The capabilities to read and create any file. `DAC_READ_SEARCH` is absent because
+/// open_by_handle_at(2) would reach files outside the container.
+const CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "MKNOD", "SETFCAP"];
 const PROXY_VARIABLES: [&str; 6] =
     ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
-/// The sandbox path of a repository in a host directory.
+/// The container path of a repository in a host directory.
 const REPOSITORY_DIR: &str = "/repository";
 /// Timeout of the first request to a remote repository, which restic would retry for 15 minutes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,10 +31,10 @@ const MAX_LINE_CHARS: usize = 400;
 
 /// The restic program, configured for one repository.
 pub(super) struct Restic<'a> {
-    node: &'a Node,
+    pub(super) node: &'a Node,
     program: PathBuf,
     location: String,
-    access: SandboxAccess,
+    access: MountAccess,
     secrets: Vec<(String, String)>,
     pub(super) scratch: Scratch,
 }
@@ -54,8 +42,8 @@ pub(super) struct Restic<'a> {
 /// The result of a restic command.
 pub(super) struct Output {
     command: String,
-    /// The exit code, or `None` if a signal killed restic.
-    pub(super) code: Option<i32>,
+    /// The exit code, which is 128 + N if signal N killed restic.
+    pub(super) code: i32,
     pub(super) stdout: String,
     /// A one-line summary of standard error.
     pub(super) message: String,
@@ -64,7 +52,7 @@ pub(super) struct Output {
 impl Output {
     /// Returns the standard output if the command succeeded.
     pub(super) fn success(self) -> Result<String, BackupError> {
-        if self.code == Some(0) { Ok(self.stdout) } else { Err(self.into_error()) }
+        if self.code == 0 { Ok(self.stdout) } else { Err(self.into_error()) }
     }
 
     pub(super) fn into_error(self) -> BackupError {
@@ -78,18 +66,15 @@ impl<'a> Restic<'a> {
         node: &'a Node,
         location: &str,
         secrets: &BackupSecrets,
-        access: SandboxAccess,
+        access: MountAccess,
     ) -> Result<Self, BackupError> {
         // Other restic backends run further programs.
         if !location.starts_with('/') && !location.starts_with("s3:") {
             return Err(BackupError::Location);
         }
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut programs = std::env::split_paths(&path).map(|dir| dir.join("restic"));
-        let program = programs.find(|program| program.is_absolute() && program.is_file());
         Ok(Self {
             node,
-            program: program.ok_or(BackupError::NotInstalled)?,
+            program: helper::find_program("restic").ok_or(BackupError::NotInstalled)?,
             location: location.to_owned(),
             access,
             secrets: secrets::variables(secrets)?,
@@ -118,16 +103,20 @@ impl<'a> Restic<'a> {
         if let Some(dir) = self.dir() {
             let is_new = is_uninitialized(dir).await;
             self.create_dir(dir).await?;
-            return self.run(&[if is_new { "init" } else { "unlock" }]).await.map(|_| is_new);
+            match is_new {
+                true => drop(self.run(&["init"]).await?),
+                false => locks::remove_stale(self, &self.run(locks::LIST).await?).await?,
+            }
+            return Ok(is_new);
         }
-        let open = self.probe(&["unlock"]).await?;
-        if matches!(open.code, Some(0 | EXIT_WRONG_PASSWORD)) {
-            return open.success().map(|_| false);
+        let open = self.probe(locks::LIST).await?;
+        if matches!(open.code, 0 | EXIT_WRONG_PASSWORD) {
+            return locks::remove_stale(self, &open.success()?).await.map(|()| false);
         }
         // Older versions have one exit code for all errors. `init` never overwrites a repository.
         let init = self.probe(&["init"]).await?;
         match init.code {
-            Some(0) => Ok(true),
+            0 => Ok(true),
             _ => Err(BackupError::OpenAndInit { open: open.message, init: init.message }),
         }
     }
@@ -154,60 +143,67 @@ impl<'a> Restic<'a> {
         self.output(args, None, None).await?.success()
     }
 
-    /// Runs a command. `files` is an additional host directory, with its path in the sandbox. After
-    /// `timeout`, the repository counts as unreachable.
+    /// Runs a command. `files` is an additional host directory, with its path in the container.
+    /// After `timeout`, the repository counts as unreachable.
     pub(super) async fn output(
         &self,
         args: &[&str],
-        files: Option<(&Path, &str, SandboxAccess)>,
+        files: Option<(&Path, &str, MountAccess)>,
         timeout: Option<Duration>,
     ) -> Result<Output, BackupError> {
         let mut command = self.command(args)?;
         command.mounts.extend(files.map(|(dir, path, access)| (dir.into(), path.into(), access)));
-        let mut process =
-            self.node.runtime.sandbox(&command).await.map_err(BackupError::Process)?;
+        let mut process = HelperProcess::start(self.node, command).await?;
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let finished = futures_util::future::try_join3(
-            read_tail(process.child.stdout.take(), &mut stdout, MAX_STDOUT_BYTES),
-            read_tail(process.child.stderr.take(), &mut stderr, MAX_STDERR_BYTES),
-            process.child.wait(),
-        );
+        let finished = async {
+            loop {
+                match process.next().await? {
+                    ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
+                    ConsoleEvent::Stderr(data) => keep_tail(&mut stderr, data, MAX_STDERR_BYTES),
+                    ConsoleEvent::Exited(status) => return Ok::<_, HelperError>(status),
+                }
+            }
+        };
         let finished = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), finished).await;
         let message = summarize(&String::from_utf8_lossy(&stderr), &self.secrets);
         let Ok(finished) = finished else {
             let message = message.unwrap_or_else(|| "no response".to_owned());
             return Err(BackupError::Unreachable { location: self.location.clone(), message });
         };
-        let ((), (), status) = finished.map_err(BackupError::Process)?;
+        let status = finished?;
         Ok(Output {
             command: args.first().copied().unwrap_or_default().to_owned(),
-            code: status.code(),
+            code: status.code,
             stdout: String::from_utf8_lossy(&stdout).into_owned(),
-            message: message.unwrap_or_else(|| status.to_string()),
+            message: message.unwrap_or_else(|| format!("exit code {}", status.code)),
         })
     }
 
-    fn command(&self, args: &[&str]) -> Result<SandboxCommand, BackupError> {
-        let program = PathBuf::from("/restic");
-        let system = SYSTEM_PATHS.into_iter().map(PathBuf::from).filter(|path| path.exists());
-        let mut mounts: Vec<_> =
-            system.map(|path| (path.clone(), path, SandboxAccess::System)).collect();
-        mounts.push((self.program.clone(), program.clone(), SandboxAccess::System));
-        mounts.push((self.scratch.subdir("tmp")?, "/tmp".into(), SandboxAccess::Write));
+    fn command(&self, args: &[&str]) -> Result<HelperCommand, BackupError> {
+        let mut mounts = vec![(self.scratch.subdir("tmp")?, "/tmp".into(), MountAccess::Write)];
         mounts.extend(self.dir().map(|dir| (dir.into(), REPOSITORY_DIR.into(), self.access)));
         let repository = if self.dir().is_some() { REPOSITORY_DIR } else { &self.location };
         let settings = [
             ("RESTIC_REPOSITORY", repository),
             ("RESTIC_CACHE_DIR", "/tmp/cache"),
-            ("HOME", "/tmp"),
+            // The root is read-only, so no ~/.aws/credentials can appear.
+            ("HOME", "/"),
+            // The container has none of glibc's resolver modules.
+            ("GODEBUG", "netdns=go"),
             ("USER", "root"),
         ];
         let mut env = self.secrets.clone();
         env.extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let inherit = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
         env.extend(PROXY_VARIABLES.into_iter().filter_map(inherit));
-        let args = args.iter().map(|&arg| arg.to_owned()).collect();
-        Ok(SandboxCommand { root: self.scratch.subdir("root")?, mounts, program, args, env })
+        Ok(HelperCommand {
+            program: self.program.clone(),
+            args: args.iter().map(|&arg| arg.to_owned()).collect(),
+            env,
+            mounts,
+            capabilities: CAPABILITIES,
+            has_network: self.dir().is_none(),
+        })
     }
 }
 
@@ -215,17 +211,10 @@ async fn is_uninitialized(repository: &Path) -> bool {
     matches!(tokio::fs::try_exists(repository.join("config")).await, Ok(false))
 }
 
-/// Reads `pipe` to its end and keeps the last `limit` bytes in `tail`.
-async fn read_tail(
-    pipe: Option<impl AsyncRead + Unpin>,
-    tail: &mut Vec<u8>,
-    limit: usize,
-) -> io::Result<()> {
-    let Some(mut pipe) = pipe else { return Ok(()) };
-    while pipe.read_buf(tail).await? > 0 {
-        tail.drain(..tail.len().saturating_sub(limit));
-    }
-    Ok(())
+/// Appends `data` to `tail`, and keeps the last `limit` bytes.
+fn keep_tail(tail: &mut Vec<u8>, data: Vec<u8>, limit: usize) {
+    tail.extend(data);
+    tail.drain(..tail.len().saturating_sub(limit));
 }
 
 /// Returns the first line of restic's error output, which has the cause, and its fatal error. Masks

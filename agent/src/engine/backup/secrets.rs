@@ -1,8 +1,21 @@
 //! Converts a repository's secrets to environment variables for restic.
 
+use shoal_files::truncate_text::excerpt;
 use shoal_proto::v1::BackupSecrets;
 
 use super::BackupError;
+
+/// The variables that a credentials secret may set. Other AWS variables make restic read files, run
+/// programs or send requests to further addresses.
+pub(super) const ALLOWED_VARIABLES: [&str; 7] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_DEFAULT_REGION",
+    "AWS_REGION",
+    "AWS_ACCESS_KEY",
+    "AWS_SECRET_KEY",
+];
 
 /// Returns the password and the S3 credentials as variables. Like restic's `--password-file`,
 /// ignores whitespace around the password.
@@ -17,11 +30,25 @@ pub(super) fn variables(secrets: &BackupSecrets) -> Result<Vec<(String, String)>
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        // Other variables, such as LD_PRELOAD, would control the process.
         let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let pair = pair.filter(|(name, _)| name.starts_with("AWS_"));
         let (name, value) = pair.ok_or(BackupError::Credentials(number))?;
-        variables.push((name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()));
+        let (name, value) = (name.trim(), value.trim().trim_matches(['"', '\'']));
+        if !ALLOWED_VARIABLES.contains(&name) {
+            // Quote only what cannot be part of a key.
+            let is_name = name.contains('_')
+                && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
+            return Err(match is_name {
+                true => BackupError::Variable(excerpt(name)),
+                false => BackupError::Credentials(number),
+            });
+        }
+        // A region can become part of a host name.
+        let is_word =
+            value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        if value.contains('\0') || (name.ends_with("REGION") && !is_word) {
+            return Err(BackupError::Credentials(number));
+        }
+        variables.push((name.to_owned(), value.to_owned()));
     }
     Ok(variables)
 }
@@ -36,10 +63,17 @@ mod tests {
     }
 
     #[test]
-    fn accepts_only_a_password_and_aws_variables() {
-        let parsed = parse("word\n", "# S3\n\nexport AWS_A=\"1\"\nAWS_B=x=\n").unwrap();
-        assert_eq!(parsed, ["RESTIC_PASSWORD=word", "AWS_A=1", "AWS_B=x="]);
+    fn accepts_only_a_password_and_the_listed_variables() {
+        let parsed = parse("word\n", "# S3\n\nexport AWS_REGION=\"a-1\"\nAWS_SESSION_TOKEN=x=\n");
+        let expected = ["RESTIC_PASSWORD=word", "AWS_REGION=a-1", "AWS_SESSION_TOKEN=x="];
+        assert_eq!(parsed.unwrap(), expected);
         assert!(matches!(parse("\n", ""), Err(BackupError::Password)));
-        assert!(matches!(parse("a", "AWS_A=1\nLD_PRELOAD=x"), Err(BackupError::Credentials(2))));
+        for name in ["LD_PRELOAD", "AWS_SHARED_CREDENTIALS_FILE", "AWS_PROFILE"] {
+            let parsed = parse("a", &format!("{name}=x"));
+            assert!(matches!(parsed, Err(BackupError::Variable(found)) if found == name));
+        }
+        for line in ["c2VjcmV0==", "AWS_REGION=a.test/", "AWS_SECRET_KEY=a\0AWS_PROFILE=b"] {
+            assert!(matches!(parse("a", line), Err(BackupError::Credentials(1))), "{line}");
+        }
     }
 }

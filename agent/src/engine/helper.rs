@@ -1,0 +1,194 @@
+//! Runs a host program, such as restic, in a temporary container (docs/internals/decisions/0070).
+//!
+//! The container has the runtime's usual confinement. Its read-only root holds the program, its
+//! libraries and the caller's mounts, so there is no other program to execute. It inherits nothing
+//! from the agent's environment, and is killed when its [`HelperProcess`] is dropped or the agent
+//! exits.
+
+mod host_files;
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use shoal_proto::TaskId;
+use shoal_runtime::security::capability;
+use shoal_runtime::spec::{self, ContainerOptions, SpecError};
+use shoal_runtime::{
+    AppArmor, ConsoleEvent, ConsoleReader, ConsoleWriter, CreateRequest, LogConfig, Namespace,
+    Namespaces, Rootfs, RuntimeError, Seccomp, Streams,
+};
+
+use super::container::blocking;
+use super::node::Node;
+use super::task::release_run;
+use crate::host::identity::random_bits;
+pub(crate) use host_files::find_program;
+
+/// Maximum number of processes and threads.
+const MAX_PIDS: i64 = 4096;
+/// Makes the OOM killer choose a helper rather than a workload (proc_pid_oom_score_adj(5)).
+const OOM_SCORE_ADJ: i32 = 1000;
+
+/// Why a helper program could not be run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HelperError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Spec(#[from] SpecError),
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
+}
+
+/// How a helper may use a host directory with untrusted contents. In both cases, it cannot execute
+/// files, open devices or follow symlinks there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MountAccess {
+    Read,
+    Write,
+}
+
+/// A program and everything that it may use. Has no `Debug` because `env` may hold secrets.
+pub(crate) struct HelperCommand {
+    /// The program's absolute path, both on the host and in the container.
+    pub(crate) program: PathBuf,
+    pub(crate) args: Vec<String>,
+    /// The whole environment. It is not written to disk.
+    pub(crate) env: Vec<(String, String)>,
+    /// Bind mounts as `(host directory, path in the container, access)`.
+    pub(crate) mounts: Vec<(PathBuf, PathBuf, MountAccess)>,
+    /// The only capabilities that the program has.
+    pub(crate) capabilities: &'static [&'static str],
+    /// Whether the program gets the host's network, resolver settings and CA certificates.
+    /// Otherwise it has no network.
+    pub(crate) has_network: bool,
+}
+
+/// A running helper, which is killed and removed when this is dropped.
+pub(crate) struct HelperProcess {
+    /// The shim kills the container when these streams close.
+    console: (ConsoleReader, ConsoleWriter),
+    _container: Container,
+}
+
+/// Removes a helper's container and files on drop.
+struct Container {
+    node: Node,
+    id: String,
+}
+
+/// Returns the host name in this node's helper containers, which no other machine has.
+pub(crate) fn hostname(node: &Node) -> String {
+    format!("shoal-{}", node.id)
+}
+
+impl HelperProcess {
+    /// Starts `command`. Dropping the future leaves nothing behind.
+    pub(crate) async fn start(node: &Node, command: HelperCommand) -> Result<Self, HelperError> {
+        // With a task ID, leftovers are cleaned up like a task's after a crash.
+        let id = TaskId::from_random(random_bits().map_err(io::Error::other)?).to_string();
+        let container = Container { node: node.clone(), id };
+        // A partly created container cannot be removed safely, so creation is never canceled.
+        tokio::spawn(container.start(command)).await.map_err(io::Error::other)?
+    }
+
+    /// Returns the next output. The last event is the exit status.
+    pub(crate) async fn next(&mut self) -> Result<ConsoleEvent, HelperError> {
+        let event = self.console.0.next().await?;
+        Ok(event.ok_or_else(|| io::Error::other("the container's shim was killed"))?)
+    }
+}
+
+impl Container {
+    async fn start(self, command: HelperCommand) -> Result<HelperProcess, HelperError> {
+        let (node, id) = (self.node.clone(), self.id.clone());
+        let create = move || {
+            node.runtime.create(&id, request(&node, &id, command)?)?;
+            Ok::<_, HelperError>(())
+        };
+        tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
+        let console = self.node.runtime.attach_as_owner(&self.id).await?;
+        let (runtime, id) = (self.node.runtime.clone(), self.id.clone());
+        blocking(move || runtime.start(&id)).await?;
+        Ok(HelperProcess { console, _container: self })
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        let (node, id) = (self.node.clone(), std::mem::take(&mut self.id));
+        // Without a runtime, the agent is stopping, and its successor cleans up.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { release_run(&node, &id).await });
+        }
+    }
+}
+
+/// Builds the create request, and creates the files that it refers to.
+fn request(node: &Node, id: &str, command: HelperCommand) -> Result<CreateRequest, HelperError> {
+    let HelperCommand { program, args, env, mounts, capabilities, has_network } = command;
+    let trusted = host_files::needed_by(&program, has_network)?;
+    let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
+    let untrusted = mounts.iter().map(|(source, target, access)| {
+        let access = if *access == MountAccess::Write { "rw" } else { "ro" };
+        let options = ["bind", access, "nodev", "nosuid", "noexec", "nosymfollow"];
+        spec::mount("bind", source, target, &options)
+    });
+    let mounts = trusted.chain(untrusted).collect::<Result<_, _>>().map_err(SpecError::from)?;
+    let spec = spec::build(ContainerOptions {
+        args: [program.display().to_string()].into_iter().chain(args).collect(),
+        cwd: "/".into(),
+        hostname: hostname(node),
+        mounts,
+        read_only: true,
+        no_new_privileges: true,
+        no_shared_memory: true,
+        pids_limit: MAX_PIDS,
+        oom_score_adj: Some(OOM_SCORE_ADJ),
+        ..ContainerOptions::default()
+    })?;
+    let added: Vec<String> = capabilities.iter().map(|&name| name.to_owned()).collect();
+    let network = if has_network { Namespace::Host } else { Namespace::Private };
+    Ok(CreateRequest {
+        spec,
+        secret_env: Some(write_env(node, id, &env)?),
+        held_socket: None,
+        rootfs: empty_rootfs(&node.files_dir(id))?,
+        log: LogConfig::default(),
+        user: String::new(),
+        additional_groups: Vec::new(),
+        capabilities: capability::set(&added, &["ALL".to_owned()]).map_err(io::Error::other)?,
+        seccomp: Seccomp::Default,
+        init: false,
+        streams: Streams::default(),
+        namespaces: Namespaces { network, ..Namespaces::default() },
+        apparmor: AppArmor::Default,
+        label: String::new(),
+        cgroup_parent: String::new(),
+    })
+}
+
+fn empty_rootfs(dir: &Path) -> io::Result<Rootfs> {
+    let [lower, upper, work] = ["lower", "upper", "work"].map(|name| dir.join(name));
+    [&lower, &upper, &work].into_iter().try_for_each(|dir| create_private_dir(dir))?;
+    Ok(Rootfs::Overlay { lower: vec![lower], upper, work, is_volatile: true })
+}
+
+/// Writes the environment to the secrets tmpfs, and returns the file's path.
+fn write_env(node: &Node, id: &str, env: &[(String, String)]) -> io::Result<PathBuf> {
+    // A NUL byte would start another variable.
+    if let Some((name, _)) = env.iter().find(|(_, value)| value.contains('\0')) {
+        return Err(io::Error::other(format!("the value of {name} contains a NUL byte")));
+    }
+    let entries: Vec<String> =
+        env.iter().map(|(name, value)| format!("{name}={value}\0")).collect();
+    create_private_dir(&node.payloads.task_dir(id))?;
+    let path = node.payloads.env_file(id);
+    fs::write(&path, entries.concat()).map(|()| path)
+}
+
+fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
