@@ -123,6 +123,7 @@ impl Api {
     fn authorize_changes(&self, store: &Store, changes: &mut Changes) -> Result<(), Status> {
         match self.user.as_ref().filter(|user| !user.is_admin()) {
             Some(user) => Policy::new(store, &user.access)
+                .for_user(&user.author.user)
                 .authorize_changes(changes)
                 .map_err(|denied| error::denied_status(denied, user)),
             None => Ok(()),

@@ -98,7 +98,7 @@ impl Gate {
             *subject = Subject::of_call(method, &head.headers, &message);
             if is_deployer {
                 let store = self.raft.store();
-                let policy = Policy::new(&store, &user.access);
+                let policy = Policy::new(&store, &user.access).for_user(&user.author.user);
                 let checked = policy.authorize_request(method.name, is_read, &mut message);
                 visibility = checked.map_err(|error| request_status(error, user))?;
             }

@@ -25,6 +25,8 @@ pub enum Feature {
     CloudMetadataBlocking,
     /// Nodes have a [`crate::v1::Node::overlay_address`].
     OverlayAddresses,
+    /// Services record [`crate::v1::ImageLimit`]s.
+    ImageLimits,
 }
 
 impl Feature {
@@ -37,7 +39,8 @@ impl Feature {
             | Self::TokenSessions
             | Self::AlertDetails
             | Self::CloudMetadataBlocking
-            | Self::OverlayAddresses => 10,
+            | Self::OverlayAddresses
+            | Self::ImageLimits => 10,
         };
         protocol >= since
     }

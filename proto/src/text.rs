@@ -1,7 +1,8 @@
-//! Building blocks for error messages: source diagnostics and "did you mean" suggestions.
+//! Source diagnostics, "did you mean" suggestions and wildcard patterns.
 //!
 //! Independent of the API messages.
 
 pub mod diagnostic;
 pub mod dockerfile_snippet;
 pub mod suggest;
+pub mod wildcard;

@@ -1,6 +1,8 @@
 //! The public API: remote access, roles, watches and deploys from source.
 
 mod api_port;
+mod backup_secrets;
+mod built_images;
 mod deployer;
 mod grants;
 pub(crate) mod guide;

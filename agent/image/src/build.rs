@@ -49,6 +49,7 @@ pub use source::context_sync::RemoteContext;
 use crate::concurrency::blocking::run_blocking;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::registry::{RegistryCredentials, SsrfGuard};
 use crate::store::{CachedDir, CachedStep, ImageStore, PruneSteps};
@@ -130,6 +131,7 @@ impl Builder {
         progress: mpsc::Sender<BuildProgress>,
     ) -> Result<BuildDone, BuildError> {
         let BuildRequest { spec, contexts, credentials, ssh } = request;
+        let credentials = credentials.for_reader(spec.reader.clone());
         let (mut spec, report) = (Arc::new(spec), Reporter::new(progress));
         let names = names(&spec)?;
         let exchange = remote::RemoteCache::read(&spec)?;
@@ -162,7 +164,7 @@ impl Builder {
             let plan = run_blocking(|| file.plan(&options))?;
             builtin_args::apply_source_date_epoch(Arc::make_mut(&mut spec), &plan.globals)?;
             if number == 0 {
-                let bases = self.local_base_configs(&plan);
+                let bases = self.local_base_configs(&plan, &spec);
                 let ignore = Some(&*contexts[""].ignore);
                 for warning in run_blocking(|| file.check(&plan, &options, &bases, ignore))? {
                     report.warn(to_build_warning(warning)).await;
@@ -214,8 +216,9 @@ impl Builder {
             finished.push(image);
             stages.push(stage);
         }
+        let owners = owners(&spec, &names);
         let done = self.export_result(&spec, finished, stages, names, &report).await?;
-        exchange.export(&self.store, &credentials, &cache_records, &report).await?;
+        exchange.export(&self.store, &credentials, &cache_records, &owners, &report).await?;
         let store = Arc::clone(&self.store.inner);
         tokio::task::spawn_blocking(move || {
             store.trim_steps();
@@ -264,7 +267,11 @@ impl Builder {
     }
 
     /// Loads the configs of locally available base images for the lint checks.
-    fn local_base_configs(&self, plan: &shoal_dockerfile::Plan) -> BTreeMap<usize, RunConfig> {
+    fn local_base_configs(
+        &self,
+        plan: &shoal_dockerfile::Plan,
+        spec: &BuildSpec,
+    ) -> BTreeMap<usize, RunConfig> {
         let mut read = 0;
         let config = |number: &usize| {
             let Origin::Image(name) = &plan.stages[*number].base else { return None };
@@ -272,6 +279,13 @@ impl Builder {
                 return None;
             }
             let id = self.store.inner.catalog.current().find(name).ok()??;
+            if spec
+                .reader
+                .as_ref()
+                .is_some_and(|one| !self.store.inner.owners(&id).permit(one, &id))
+            {
+                return None;
+            }
             let bytes = self.store.inner.content.read_blob(&id).ok()?;
             read += bytes.len();
             let mut whole: RunConfig = serde_json::from_slice(&bytes).ok()?;
@@ -299,7 +313,9 @@ impl Builder {
         let exported = match kind {
             Kind::None => return Ok(BuildDone::default()),
             Kind::Image => {
-                let keep = move |store: &Arc<_>| output::store_images(store, images, &names);
+                let owners = owners(spec, &names);
+                let keep =
+                    move |store: &Arc<_>| output::store_images(store, images, &names, &owners);
                 self.store.blocking("the build result", keep).await?
             }
             Kind::Oci | Kind::Docker => {
@@ -392,6 +408,11 @@ fn names(spec: &BuildSpec) -> Result<Vec<Reference>, BuildError> {
         }
     });
     names.collect()
+}
+
+/// Returns the owners of the images that a build with the tags `names` creates.
+fn owners(spec: &BuildSpec, names: &[Reference]) -> Owners {
+    if spec.owners.is_empty() { Owners::private(names) } else { Owners::from_proto(&spec.owners) }
 }
 
 fn options<'a>(

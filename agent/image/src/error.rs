@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use shoal_proto::api::grant::missing_grant_message;
 use shoal_proto::spec::platform::Platform;
 
 use crate::layer::{LayerError, PackError};
@@ -124,8 +125,12 @@ pub enum ImageError {
     NoManager,
     #[error("image {0} not found on this node; pull or import it first")]
     NotFound(String),
-    #[error("permission denied: image {0} is outside your stacks and needs the grant image={0}")]
-    OtherStack(String),
+    #[error("{}", missing_grant_message(
+        &format!("image {image}, which is outside your stacks,"),
+        &format!("image={grant}"),
+        .user,
+    ))]
+    OtherStack { image: String, grant: String, user: String },
     #[error("image ID {prefix} is ambiguous: {}; use a longer prefix", list(.candidates))]
     Ambiguous { prefix: String, candidates: Vec<String> },
     #[error("image {image} is used by {}; remove those containers first, or force its removal", list(.users))]

@@ -66,12 +66,31 @@ pub struct Pruned {
 }
 
 impl ImageStore {
-    /// Tags an image. If another image has the tag, it is moved.
+    /// Tags an image. If another image has the tag, it is moved. The stack that `name` belongs to
+    /// becomes an owner of the image.
     ///
     /// # Errors
     ///
     /// Fails if the image does not exist or `name` contains a digest.
     pub async fn tag(&self, image: &str, name: &Reference) -> Result<(), ImageError> {
+        self.set_tag(image, name, true).await
+    }
+
+    /// Tags an image like [`Self::tag`], but leaves its owners unchanged.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::tag`].
+    pub async fn alias(&self, image: &str, name: &Reference) -> Result<(), ImageError> {
+        self.set_tag(image, name, false).await
+    }
+
+    async fn set_tag(
+        &self,
+        image: &str,
+        name: &Reference,
+        adds_owner: bool,
+    ) -> Result<(), ImageError> {
         if name.digest().is_some() {
             return Err(ImageError::TagRequired(name.clone()));
         }
@@ -81,6 +100,9 @@ impl ImageStore {
                 let top = image.parse().ok().and_then(|image| index.top_digest(&image));
                 let id = index.find(&image)?.ok_or(ImageError::NotFound(image))?;
                 index.name(&name, id, top);
+                if adds_owner {
+                    index.hand_over(&name);
+                }
                 Ok(())
             })
         })

@@ -7,5 +7,6 @@ pub(crate) mod image;
 pub(crate) mod json;
 pub(crate) mod manifest;
 pub(crate) mod manifest_refs;
+pub(crate) mod owners;
 pub(crate) mod reference;
 pub(crate) mod signature_policy;

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::SystemTime;
 
 use shoal_proto::spec::platform::Platform;
@@ -57,6 +57,7 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::manifest;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::progress::{Counter, PullTracker};
 use crate::registry::{Registries, RegistryConfig, RegistryCredentials};
@@ -101,6 +102,8 @@ pub(crate) struct Inner {
     /// The compressed blobs that were pushed for uncompressed layers, by diff ID. Only the digests
     /// are kept, which saves compressing a layer that the registry already has.
     pub(crate) pushed_blobs: Mutex<BTreeMap<Digest, LayerBlob>>,
+    /// The owners of the images that are being pulled, by image ID.
+    pending_owners: Mutex<BTreeMap<Digest, Weak<Owners>>>,
     steps: BuildCache,
     caches: Caches,
     /// The interface to other nodes, once it has been set.
@@ -129,6 +132,7 @@ impl ImageStore {
                     }
                     has_all
                 });
+                index.infer_owners();
                 Ok(())
             })?;
             let steps = BuildCache::load(&layout, &content)?;
@@ -144,6 +148,7 @@ impl ImageStore {
                 layers: Layers::new(),
                 packs: SingleFlight::new(),
                 pushed_blobs: Mutex::default(),
+                pending_owners: Mutex::default(),
                 steps,
                 caches: Caches::default(),
                 peers: OnceLock::new(),
@@ -516,6 +521,25 @@ impl Inner {
             digests,
             size: record.size,
         }))
+    }
+
+    /// Returns the known owners of an image that is stored or is being pulled.
+    pub(crate) fn owners(&self, id: &Digest) -> Owners {
+        // Look at pulls first: an image is registered before its pull ends.
+        let pending = self.pending_owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners =
+            pending.get(id).and_then(Weak::upgrade).map(Arc::unwrap_or_clone).unwrap_or_default();
+        owners.add(self.catalog.current().owners(id).cloned().unwrap_or_default());
+        owners
+    }
+
+    /// Makes the owners of an image that is being pulled known while the result is kept.
+    pub(crate) fn hold_owners(&self, id: &Digest, owners: Owners) -> Arc<Owners> {
+        let owners = Arc::new(owners);
+        let mut pending = self.pending_owners.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.retain(|_, owners| owners.strong_count() > 0);
+        pending.insert(id.clone(), Arc::downgrade(&owners));
+        owners
     }
 
     /// Deletes the content that no image, snapshot or lease refers to.

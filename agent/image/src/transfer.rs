@@ -2,6 +2,7 @@
 //!
 //! May depend on every module of this crate except `build`.
 
+mod authorize;
 mod create_index;
 mod inspect;
 pub(crate) mod pull;

@@ -176,6 +176,7 @@ async fn resolve_all(
                 reference: name.clone(),
                 registry_auth,
                 deployed_local_digest,
+                reader: None,
             };
             let reason = match client.images.resolve_image(request).await {
                 Ok(response) => return Ok((name, response.into_inner())),

@@ -35,7 +35,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Create { name, images } => {
             let registry_auths =
                 images.iter().filter_map(|image| credentials::for_image(image)).collect();
-            let request = CreateImageIndexRequest { reference: name, images, registry_auths };
+            let request =
+                CreateImageIndexRequest { reference: name, images, registry_auths, reader: None };
             client.images.create_image_index(request).await?.into_inner().digest
         }
         Command::Push { name } => push(client, &name, false).await?,

@@ -11,10 +11,12 @@
 //! Methods, object kinds and spec fields that this module does not know are denied.
 
 mod allowlist;
+mod backup_secret;
 mod changes;
 mod claims;
 mod grant;
 mod image;
+mod image_reader;
 mod quota;
 mod redact;
 mod request;
@@ -32,6 +34,7 @@ use shoal_proto::api::grant::{LEGACY_GRANTS, missing_grant_message};
 use shoal_proto::v1::{Access, UserRole};
 
 pub use grant::{Grant, GrantError, GrantKind};
+pub(crate) use image_reader::task_image_limits;
 pub use redact::Redaction;
 pub use request::{RequestError, Visibility};
 
@@ -93,6 +96,8 @@ impl Denied {
 pub struct Policy<'a> {
     store: &'a Store,
     access: &'a Access,
+    /// The user's name, for denials that a node reports later.
+    user: &'a str,
     /// The objects that the change set under review writes.
     pending: BTreeMap<Key, Object>,
 }
@@ -101,7 +106,13 @@ impl<'a> Policy<'a> {
     /// Creates the policy of a user who is not an admin.
     #[must_use]
     pub fn new(store: &'a Store, access: &'a Access) -> Self {
-        Self { store, access, pending: BTreeMap::new() }
+        Self { store, access, user: "", pending: BTreeMap::new() }
+    }
+
+    /// Names the user, such as `token:ci`, so that a node can print the command that adds a grant.
+    #[must_use]
+    pub fn for_user(self, user: &'a str) -> Self {
+        Self { user, ..self }
     }
 
     /// Returns an object as it will be after the pending changes.

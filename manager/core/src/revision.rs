@@ -82,6 +82,7 @@ pub fn initial(
         job: JobStatus::default(),
         registry_auth: None,
         untrusted_tag: false,
+        image_limits: Vec::new(),
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);

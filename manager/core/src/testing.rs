@@ -250,6 +250,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         job: JobStatus::default(),
         registry_auth: None,
         untrusted_tag: false,
+        image_limits: Vec::new(),
     }
 }
 

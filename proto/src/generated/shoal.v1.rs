@@ -2878,6 +2878,9 @@ pub struct Service {
     /// Nodes then do not adopt the tags of the service's images.
     #[prost(bool, tag = "15")]
     pub untrusted_tag: bool,
+    /// The images in the service's revisions that a deployer chose.
+    #[prost(message, repeated, tag = "20")]
+    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -2887,6 +2890,78 @@ impl ::prost::Name for Service {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Service".into()
+    }
+}
+/// A deployer's permissions for images, which a node checks after it has resolved a name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageReader {
+    /// Patterns of the deployer's stacks.
+    #[prost(string, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Patterns of the deployer's image grants.
+    #[prost(string, repeated, tag = "2")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Names of all other stacks. Not stored.
+    #[prost(string, repeated, tag = "3")]
+    pub other_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Repositories that are named like the deployer's, but were built for other stacks. Not stored.
+    #[prost(string, repeated, tag = "4")]
+    pub other_repositories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The deployer's name, such as "token:ci", for error messages.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ImageReader {
+    const NAME: &'static str = "ImageReader";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageReader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageReader".into()
+    }
+}
+/// Restricts what an image name in a service's spec may resolve to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageLimit {
+    /// The name exactly as in the spec.
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub reader: ::core::option::Option<ImageReader>,
+}
+impl ::prost::Name for ImageLimit {
+    const NAME: &'static str = "ImageLimit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageLimit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageLimit".into()
+    }
+}
+/// A record of how an image entered the cluster, which decides who may read it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageOwner {
+    /// The repository that the image was created in, such as "shop-web". Empty if it had no name.
+    #[prost(string, tag = "1")]
+    pub repository: ::prost::alloc::string::String,
+    /// The stack or stack pattern of the deployer that built the image. If empty, the image belongs to
+    /// the stack that `repository` is named after.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// Whether everyone may read the image if it belongs to no stack. False for built images.
+    #[prost(bool, tag = "3")]
+    pub shared: bool,
+}
+impl ::prost::Name for ImageOwner {
+    const NAME: &'static str = "ImageOwner";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageOwner".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageOwner".into()
     }
 }
 /// Task counts for listings, computed on request.
@@ -3084,6 +3159,9 @@ pub struct Task {
     /// See Service.untrusted_tag.
     #[prost(bool, tag = "33")]
     pub untrusted_tag: bool,
+    /// The service's limits for this task's images. Set only in assignments.
+    #[prost(message, repeated, tag = "40")]
+    pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -5867,7 +5945,7 @@ impl ::prost::Name for ReadBlobRequest {
         "/shoal.v1.ReadBlobRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadBlobResponse {
     /// The requested bytes. Empty if the node has not downloaded them yet; the client should retry.
     #[prost(bytes = "bytes", tag = "1")]
@@ -5875,6 +5953,12 @@ pub struct ReadBlobResponse {
     /// Total blob size in bytes. Unset while the node is downloading the blob.
     #[prost(uint64, optional, tag = "2")]
     pub size: ::core::option::Option<u64>,
+    /// The image's owners, if the blob is an image config.
+    #[prost(message, repeated, tag = "3")]
+    pub owners: ::prost::alloc::vec::Vec<ImageOwner>,
+    /// Whether the node records owners. False before protocol version 10.
+    #[prost(bool, tag = "4")]
+    pub knows_owners: bool,
 }
 impl ::prost::Name for ReadBlobResponse {
     const NAME: &'static str = "ReadBlobResponse";
@@ -7205,6 +7289,9 @@ pub struct ResolveImageRequest {
     /// returned instead of querying Docker Hub, unless this node has built or pulled the tag itself.
     #[prost(string, tag = "3")]
     pub deployed_local_digest: ::prost::alloc::string::String,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "4")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for ResolveImageRequest {
     const NAME: &'static str = "ResolveImageRequest";
@@ -7295,6 +7382,9 @@ pub struct ReplicateImageRequest {
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "4")]
     pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "5")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for ReplicateImageRequest {
     const NAME: &'static str = "ReplicateImageRequest";
@@ -7329,6 +7419,9 @@ pub struct CreateImageIndexRequest {
     /// Credentials for the registries of the images.
     #[prost(message, repeated, tag = "3")]
     pub registry_auths: ::prost::alloc::vec::Vec<RegistryAuth>,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "4")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for CreateImageIndexRequest {
     const NAME: &'static str = "CreateImageIndexRequest";
@@ -7365,6 +7458,9 @@ pub struct PullImageRequest {
     /// Registry credentials. Defaults to the cluster's credentials for the registry, if any.
     #[prost(message, optional, tag = "3")]
     pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "4")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for PullImageRequest {
     const NAME: &'static str = "PullImageRequest";
@@ -7438,6 +7534,9 @@ pub struct PushImageRequest {
     /// Push without creating the tag in the registry.
     #[prost(bool, tag = "3")]
     pub by_digest: bool,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "4")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for PushImageRequest {
     const NAME: &'static str = "PushImageRequest";
@@ -7687,6 +7786,10 @@ pub struct ImageSummary {
     /// Number of containers that use the image. Set only by ListImages with `details`.
     #[prost(uint64, tag = "10")]
     pub containers: u64,
+    /// Whether the image was built in the cluster, so that only its stacks may use it. Set only by
+    /// ListImages.
+    #[prost(bool, tag = "11")]
+    pub restricted: bool,
 }
 impl ::prost::Name for ImageSummary {
     const NAME: &'static str = "ImageSummary";
@@ -7742,6 +7845,9 @@ pub struct TagImageRequest {
     /// New NAME\[:TAG\]. If another image has this tag, the tag is moved.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// Set by the server for a deployer.
+    #[prost(message, optional, tag = "3")]
+    pub reader: ::core::option::Option<ImageReader>,
 }
 impl ::prost::Name for TagImageRequest {
     const NAME: &'static str = "TagImageRequest";
@@ -7782,7 +7888,7 @@ impl ::prost::Name for InspectImageRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageLayer {
-    /// Digest of the uncompressed layer archive.
+    /// Digest of the uncompressed layer archive. Any image that lists it can read the layer.
     #[prost(string, tag = "1")]
     pub diff_id: ::prost::alloc::string::String,
     /// Total size of the layer's files in bytes.
@@ -9758,12 +9864,18 @@ pub struct BuildSpec {
     #[prost(bool, tag = "26")]
     pub check: bool,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
-    /// sets this field and `denied_images` for a deployer.
+    /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
     pub cache_scope: ::prost::alloc::string::String,
     /// Repositories whose images the build must not read, such as "shop-web".
     #[prost(string, repeated, tag = "28")]
     pub denied_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Limits the images that the build may read.
+    #[prost(message, optional, tag = "29")]
+    pub reader: ::core::option::Option<ImageReader>,
+    /// The owners of the result. By default, these are the repositories of `tags`.
+    #[prost(message, repeated, tag = "30")]
+    pub owners: ::prost::alloc::vec::Vec<ImageOwner>,
 }
 impl ::prost::Name for BuildSpec {
     const NAME: &'static str = "BuildSpec";

@@ -78,6 +78,16 @@ pub fn repository(name: &str) -> String {
     path.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(path).to_owned()
 }
 
+/// The characters that can follow a stack's name in the name of its repositories.
+pub const STACK_SEPARATORS: [char; 3] = ['-', '_', '/'];
+
+/// Returns the path of a repository with a trailing slash, unless it names an external registry.
+#[must_use]
+pub fn local_path(repository: &str) -> Option<String> {
+    let (registry, path) = split_registry(repository);
+    [DOCKER_HUB, CLUSTER].contains(&registry).then(|| format!("{path}/"))
+}
+
 /// Strips the tag from a name that has a digest. Other names are returned unchanged.
 #[must_use]
 pub fn without_tag(name: &str) -> String {

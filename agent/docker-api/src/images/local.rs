@@ -91,8 +91,11 @@ pub(super) async fn history(api: Api, name: &str, query: &Query) -> Result<Respo
 }
 
 pub(super) async fn tag(mut api: Api, name: &str, query: &Query) -> Result<Response> {
-    let request =
-        TagImageRequest { image: name.to_owned(), name: with_tag(&query.string("repo"), query) };
+    let request = TagImageRequest {
+        image: name.to_owned(),
+        name: with_tag(&query.string("repo"), query),
+        reader: None,
+    };
     api.client.images.tag_image(request).await.map_err(|status| image_error(status, name))?;
     Ok(StatusCode::CREATED.into_response())
 }

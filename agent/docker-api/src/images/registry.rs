@@ -42,6 +42,7 @@ pub(super) async fn pull(mut api: Api, query: &Query, headers: &HeaderMap) -> Re
         reference: name.clone(),
         platform: parse_platform(query)?,
         registry_auth: registry_auth(headers, &name)?,
+        reader: None,
     };
     let old = api.client.images.inspect_image(InspectImageRequest { image: name.clone() }).await;
     let old_id = old.ok().and_then(|old| old.into_inner().image).map(|image| image.id);
@@ -130,7 +131,7 @@ pub(super) async fn push(
         for reference in names {
             let tag = version(&reference).unwrap_or_default().to_owned();
             let registry_auth = registry_auth.clone();
-            let request = PushImageRequest { reference, registry_auth, by_digest: false };
+            let request = PushImageRequest { reference, registry_auth, ..Default::default() };
             let mut updates = api.client.images.push_image(request).await?.into_inner();
             while let Some(update) = updates.message().await? {
                 match update.progress {

@@ -16,6 +16,7 @@ use crate::error::ImageError;
 use crate::layer::{Feed, PackError, PackLimit, Unpacked, pack_untrusted};
 use crate::oci::image::Image;
 use crate::oci::manifest::ManifestError;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::assemble::{self, Documents, LayerHistory};
 use crate::store::ingest::IngestError;
@@ -88,7 +89,7 @@ impl ImageStore {
                 platform: Platform::host(),
             };
             let names: Vec<Reference> = options.reference.into_iter().collect();
-            let image = store.register_image(documents, &names, None)?;
+            let image = store.register_image(documents, &names, Owners::private(&names), None)?;
             tracing::info!(snapshot = id, id = %image, "snapshot committed");
             store.image(&image)?.ok_or_else(|| ImageError::NotFound(image.to_string()))
         });

@@ -18,6 +18,7 @@ use crate::layer::{
     ArchiveCompression, Expected, Feed, LayerError, PEEK_LEN, Unpacked, decompress,
 };
 use crate::oci::image::Image;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::assemble::{self, Documents, LayerHistory};
 use crate::store::ingest::{IngestError, pump, receive};
@@ -166,7 +167,7 @@ impl ImageStore {
                 platform: options.platform.clone(),
             };
             let names: Vec<Reference> = options.reference.into_iter().collect();
-            let id = store.register_image(documents, &names, None)?;
+            let id = store.register_image(documents, &names, Owners::shared(&names), None)?;
             drop(lease);
             tracing::info!(id = %id, "image imported");
             store.image(&id)?.ok_or_else(|| ImageError::NotFound(id.to_string()))

@@ -25,6 +25,7 @@ use crate::layer::{Archive, Expected, Feed, FreeSpaceGuard, Kind, TarError, clea
 use crate::oci::digest::Digest;
 use crate::oci::json::{self, JsonError};
 use crate::oci::manifest::{self, Document, MAX_DOCUMENT, Manifest, ManifestError};
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::assemble::Documents;
 use crate::store::ingest::{IngestError, receive_file};
@@ -406,7 +407,7 @@ impl ArchivedImage {
             platform: Platform::host(),
         };
         let before = store.catalog.current();
-        let id = store.register_image(documents, &names, None)?;
+        let id = store.register_image(documents, &names, Owners::shared(&names), None)?;
         let holders =
             names.iter().filter_map(|name| Some((name.familiar(), before.by_reference(name)?)));
         let taken_from = holders.filter(|(_, holder)| *holder != id).collect();

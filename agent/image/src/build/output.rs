@@ -20,6 +20,7 @@ use super::solve::solver::{HistoryEntry, Stage};
 use crate::archive::save::{Bundle, write_archive};
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::Inner;
 use crate::store::assemble::{Documents, index};
@@ -149,6 +150,7 @@ pub(super) fn store_images(
     store: &Arc<Inner>,
     images: Vec<BuiltImage>,
     names: &[Reference],
+    owners: &Owners,
 ) -> Result<(Digest, Digest), ImageError> {
     let ManifestSet { manifests, index: all, tagged } = ManifestSet::new(store, &images)?;
     let mut stored = None;
@@ -162,7 +164,7 @@ pub(super) fn store_images(
         let manifests = [manifest].into_iter().chain(all.clone()).collect();
         let documents = Documents { config: image.config, manifests, platform: image.platform };
         let names = if number == tagged { names } else { &[] };
-        let id = store.register_image(documents, names, None)?;
+        let id = store.register_image(documents, names, owners.clone(), None)?;
         if number == tagged {
             stored = Some((id, digest));
         }

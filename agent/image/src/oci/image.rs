@@ -63,4 +63,6 @@ pub struct ImageSummary {
     pub size: u64,
     /// The platform that the image runs on.
     pub platform: Platform,
+    /// Whether the image was built in the cluster, so that only its stacks may use it.
+    pub is_restricted: bool,
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use shoal_proto::NodeId;
+use shoal_proto::v1::ImageOwner;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
@@ -55,6 +56,8 @@ struct State {
     active: Vec<(Peer, Instant)>,
     avoid: BTreeSet<NodeId>,
     contributors: BTreeSet<NodeId>,
+    /// The owners that came with the last complete document. See [`BlobPart::owners`].
+    owners: Option<Vec<ImageOwner>>,
     searches: usize,
     /// Whether peers are the last resort. See [`BlobRequest`].
     is_last_resort: bool,
@@ -166,13 +169,21 @@ impl PeerFetch {
         timeout(time_limit, found).await.ok().flatten()
     }
 
+    /// Returns the owners that the peer sent with the result of [`Self::document`].
+    pub(crate) async fn owners(&self) -> Option<Vec<ImageOwner>> {
+        self.state.lock().await.owners.clone()
+    }
+
     async fn read_whole(&self, peer: &Peer, limit: u64) -> Option<Bytes> {
         let mut got = BytesMut::new();
         loop {
             let part = self.read(peer, got.len() as u64, MAX_PART_BYTES).await?;
             got.extend_from_slice(&part.data);
             match part.size {
-                Some(size) if got.len() as u64 == size => return Some(got.freeze()),
+                Some(size) if got.len() as u64 == size => {
+                    self.state.lock().await.owners = part.owners;
+                    return Some(got.freeze());
+                }
                 Some(size) if size <= limit && (got.len() as u64) < size => {}
                 // The peer is still downloading the blob.
                 None if got.len() as u64 <= limit => {}
@@ -245,7 +256,7 @@ impl PeerFetch {
             .unwrap_or_else(|_| timed_out())
         {
             // The peer reports a complete blob, so no more data will arrive.
-            Ok(BlobPart { data, size: Some(size) })
+            Ok(BlobPart { data, size: Some(size), .. })
                 if data.is_empty() && (1..=at).contains(&size) =>
             {
                 tracing::warn!(node.id = %peer.node, blob = %self.request.blob, "peer has a truncated copy of the blob");

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
-use shoal_proto::v1::ImageOrigin;
+use shoal_proto::v1::{ImageOrigin, ImageReader};
 
 /// Credentials for one registry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,6 +35,8 @@ pub struct RegistryCredentials {
     pub(super) untrusted_names: bool,
     /// Whether the image was created in the cluster, so that Docker Hub must not be queried for it.
     pub(crate) is_local_image: bool,
+    /// The deployer on whose behalf images are read. Without one, every image may be read.
+    pub(crate) reader: Option<Arc<ImageReader>>,
 }
 
 impl RegistryCredentials {
@@ -45,6 +48,12 @@ impl RegistryCredentials {
     #[must_use]
     pub fn for_origin(self, origin: ImageOrigin) -> Self {
         Self { is_local_image: origin == ImageOrigin::Local, ..self }
+    }
+
+    /// Limits the images that can be read with these credentials to those that `reader` may read.
+    #[must_use]
+    pub fn for_reader(self, reader: Option<ImageReader>) -> Self {
+        Self { reader: reader.map(Arc::new), ..self }
     }
 
     /// Returns a copy for use with untrusted image names, such as names in a Dockerfile or its base

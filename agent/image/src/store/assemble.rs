@@ -12,6 +12,7 @@ use shoal_proto::spec::platform::Platform;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::manifest;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::{Inner, LayerBlob, Lease, Record};
 
@@ -88,6 +89,7 @@ impl Inner {
         self: &Arc<Self>,
         mut documents: Documents,
         names: &[Reference],
+        owners: Owners,
         pulled: Option<SystemTime>,
     ) -> Result<Digest, ImageError> {
         let (id, config_bytes) = documents.config;
@@ -110,6 +112,7 @@ impl Inner {
             signatures: BTreeMap::new(),
             created: config.created().as_deref().and_then(|text| text.parse().ok()),
             platform: manifest::platform_of(&config).unwrap_or(documents.platform),
+            owners: Some(owners),
         };
         let mut all = documents.manifests;
         let top = all[all.len() - 1].0.clone();

@@ -5,11 +5,13 @@ use std::time::SystemTime;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use shoal_proto::spec::platform::Platform;
 
 use crate::error::{ImageError, IndexError};
 use crate::oci::digest::Digest;
 use crate::oci::image::ImageSummary;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::store::peer_client::ImageIdentifiers;
 
@@ -58,6 +60,9 @@ pub(crate) struct Record {
     /// The creation time from the config. Reproducible builds may use year 1, Go's zero time.
     pub(crate) created: Option<Timestamp>,
     pub(crate) platform: Platform,
+    /// Absent only in a file of release 0.1, until [`Index::infer_owners`] has run.
+    #[serde(default)]
+    pub(crate) owners: Option<Owners>,
 }
 
 /// The result of removing images.
@@ -112,6 +117,7 @@ impl Index {
     pub(crate) fn insert(&mut self, id: Digest, record: Record, names: &[Reference], top: &Digest) {
         let known = self.images.entry(id.clone()).or_insert_with(|| record.clone());
         known.documents.extend(record.documents);
+        known.owners.get_or_insert_default().add(record.owners.unwrap_or_default());
         let is_native = |image: &Record| Platform::host().rank(&image.platform).is_some();
         let is_foreign = !is_native(known);
         for name in names {
@@ -121,6 +127,53 @@ impl Index {
             if !(is_foreign && holder.is_some_and(|holder| is_native(&self.images[holder]))) {
                 self.name(name, id.clone(), Some(top.clone()));
             }
+        }
+    }
+
+    /// Returns the owners of an image, if it exists.
+    pub(crate) fn owners(&self, id: &Digest) -> Option<&Owners> {
+        self.images.get(id)?.owners.as_ref()
+    }
+
+    /// Adds owners to an image if it exists.
+    pub(crate) fn add_owners(&mut self, id: &Digest, owners: Owners) {
+        if let Some(image) = self.images.get_mut(id) {
+            image.owners.get_or_insert_default().add(owners);
+        }
+    }
+
+    /// Makes the repository of `name` an owner of its image, on all platforms.
+    pub(crate) fn hand_over(&mut self, name: &Reference) {
+        let (named, top) = (self.by_reference(name), self.top_digest(name));
+        for (id, image) in &mut self.images {
+            let is_listed = top.as_ref().is_some_and(|top| image.documents.contains(top));
+            let owners = image.owners.get_or_insert_default();
+            if (is_listed || named.as_ref() == Some(id)) && !owners.cover(name) {
+                owners.add(Owners::private(std::slice::from_ref(name)));
+            }
+        }
+    }
+
+    /// Derives the owners of the images that release 0.1 stored from their present names. That
+    /// release did not record whether an image was built or loaded, so both count as loaded. An
+    /// image without any name gets no owner.
+    pub(crate) fn infer_owners(&mut self) {
+        let old = self.images.iter().filter(|(_, image)| image.owners.is_none());
+        for id in old.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            let mut owners = Owners::default();
+            for (text, named) in &self.names {
+                let top = self.root_digests.get(text);
+                if *named != id && top.is_none_or(|top| !self.images[&id].documents.contains(top)) {
+                    continue;
+                }
+                let Ok(name) = text.parse::<Reference>() else { continue };
+                // A copy from a peer looks like a pull by digest from Docker Hub.
+                let is_pulled = self.pulled(&name).is_some_and(|at| at != SystemTime::UNIX_EPOCH)
+                    && name.registry() != CLUSTER
+                    && (name.registry() != DOCKER_HUB || name.digest().is_none());
+                owners.add(if is_pulled { Owners::public() } else { Owners::shared(&[name]) });
+            }
+            self.add_owners(&id, owners);
         }
     }
 
@@ -265,10 +318,12 @@ impl Index {
         others.into_iter().take(MAX_MOUNT_CANDIDATES).collect()
     }
 
-    /// Tags an image that was pulled by digest, unless a locally built image has that tag.
+    /// Tags an image that was pulled by digest, unless a locally built image has that tag or the
+    /// image was created under another name. A deployer could otherwise point its tag at any image.
     pub(crate) fn adopt(&mut self, tag: &Reference, id: Digest, top: Digest) {
         let name = tag.to_string();
-        if !self.names.contains_key(&name) || self.pulled.contains_key(&name) {
+        let is_free = !self.names.contains_key(&name) || self.pulled.contains_key(&name);
+        if is_free && self.owners(&id).is_some_and(|owners| owners.cover(tag)) {
             // The epoch marks a tag that this node has never resolved at a registry.
             self.pulled.entry(name).or_insert(SystemTime::UNIX_EPOCH);
             self.set_name(tag, id, Some(top));
@@ -399,6 +454,7 @@ impl Index {
                 created: record.created.map(SystemTime::from),
                 size: record.size,
                 platform: record.platform.clone(),
+                is_restricted: record.owners.as_ref().is_some_and(Owners::is_private),
             }
         };
         let mut all: Vec<_> = self.images.iter().map(summary).collect();

@@ -200,6 +200,7 @@ mod tests {
                 size: 0,
                 signatures: std::collections::BTreeMap::new(),
                 created: None,
+                owners: None,
                 platform: "linux/amd64".parse().unwrap(),
             };
             let added = catalog.add(|index| {

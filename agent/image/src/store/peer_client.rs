@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use shoal_proto::NodeId;
+use shoal_proto::v1::ImageOwner;
 
 use super::Removed;
 use crate::oci::digest::Digest;
@@ -39,6 +40,9 @@ pub struct BlobPart {
     pub data: Bytes,
     /// The total blob size in bytes, if the peer has the complete blob.
     pub size: Option<u64>,
+    /// The image's owners if the blob is an image config, or `None` if the peer is too old to
+    /// record them.
+    pub owners: Option<Vec<ImageOwner>>,
 }
 
 /// The digests and tags that identify an image across the cluster.

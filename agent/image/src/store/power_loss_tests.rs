@@ -97,7 +97,10 @@ async fn layer_compressed_for_push_survives_power_cut() {
         (Platform::host(), LayerHistory { created_by: "", author: "", comment: "" });
     let config = finalize_config(base_config(&platform), slice::from_ref(&layer), &step);
     let documents = Documents { config, manifests: Vec::new(), platform };
-    store.inner.register_image(documents, &["app:1".parse().unwrap()], None).unwrap();
+    store
+        .inner
+        .register_image(documents, &["app:1".parse().unwrap()], Default::default(), None)
+        .unwrap();
     store.flush().await.unwrap();
     store.inner.compress_layer(&layer, &Counter::default()).unwrap();
     let recovered = disk.cut_power().await;

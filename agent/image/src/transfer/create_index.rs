@@ -30,7 +30,9 @@ impl ImageStore {
         }
         let mut images = Vec::new();
         for source in sources {
-            images.push(self.index_source(source, credentials).await?);
+            let image = self.index_source(source, credentials).await?;
+            self.authorize(&image.id, &source.familiar(), credentials).await?;
+            images.push(image);
         }
         let platforms: Vec<Platform> = images.iter().map(|image| image.platform.clone()).collect();
         if BTreeSet::from_iter(&platforms).len() < platforms.len().max(2) {
@@ -38,6 +40,7 @@ impl ImageStore {
         }
         let native = platforms.iter().position(|one| Platform::host().rank(one).is_some());
         let (tag, tagged) = (name.clone(), images[native.unwrap_or(0)].id.clone());
+        let is_admin = credentials.reader.is_none();
         let create = move |store: &Arc<Inner>| {
             let bundles = images.iter().map(|image| store.bundle(&image.id, None));
             let bundles = bundles.collect::<Result<Vec<_>, _>>()?;
@@ -52,6 +55,9 @@ impl ImageStore {
                     return Err(ImageError::NotFound(tagged.to_string()));
                 }
                 index.name(&tag, tagged, Some(list.0.clone()));
+                if is_admin {
+                    index.hand_over(&tag);
+                }
                 Ok(list.0)
             })
         };

@@ -34,7 +34,7 @@ impl ImageStore {
         let platforms = match document.map_err(|error| invalid("manifest", error))? {
             Document::Index(index) => index.platforms(),
             Document::Manifest(own) => {
-                let config = manifest::read_config(&chain.config(&own.config).await?);
+                let config = manifest::read_config(&chain.config(&own.config).await?.0);
                 let (config, _) = config.map_err(|error| invalid("configuration", error))?;
                 manifest::platform_of(&config).into_iter().collect()
             }

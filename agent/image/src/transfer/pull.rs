@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use shoal_proto::spec::image_name::CLUSTER;
 use shoal_proto::spec::platform::Platform;
 
 use crate::error::ImageError;
@@ -22,6 +23,7 @@ use crate::registry::{Credentials, RegistryCredentials, Sources};
 use crate::signature;
 use crate::store::assemble::Documents;
 use crate::store::{ImageStore, Inner, Lease};
+use crate::transfer::authorize::OwnerSearch;
 use crate::transfer::source_chain::SourceChain;
 
 /// The verified manifests of an image whose layers have not been fetched yet.
@@ -44,7 +46,7 @@ impl ImageStore {
     /// # Errors
     ///
     /// Fails if the registry is unreachable, denies access, lacks the image or platform, or serves
-    /// corrupt data, or if the disk is full.
+    /// corrupt data, if the disk is full, or if the reader in `credentials` may not read the image.
     pub async fn pull(
         &self,
         reference: &Reference,
@@ -162,12 +164,13 @@ async fn pull(
     credentials: RegistryCredentials,
     tracker: Arc<PullTracker>,
 ) -> Result<Digest, ImageError> {
+    let name = reference.familiar();
     if let Some((id, digest)) = find_local_by_digest(&store, &reference, &platform) {
+        ImageStore { inner: Arc::clone(&store) }.authorize(&id, &name, &credentials).await?;
         let _ = tracker.resolved.set(digest);
         store.content.mark_used(&id);
         return Ok(id);
     }
-    let name = reference.familiar();
     let chain = Arc::new(SourceChain::new(&store, &reference, &credentials));
     let plan = plan(&chain, &reference, &platform).await?;
     chain.set_manifest(&plan.documents[0].0);
@@ -184,7 +187,20 @@ async fn pull(
 
     let documents = plan.documents.iter().map(|(digest, _)| digest);
     let blob_lease = Lease::new(&store, documents.chain([&id]).cloned().collect());
-    let config = chain.config(&plan.manifest.config).await?;
+    let (config, mut owners) = chain.config(&plan.manifest.config).await?;
+    let search = OwnerSearch {
+        store: &store,
+        id: &id,
+        manifest: &plan.documents[0].0,
+        reference: Some(&reference),
+        credentials: &credentials,
+    };
+    if credentials.is_local_image || reference.registry() == CLUSTER {
+        // A replica must know the image's owners after the node that built it is lost.
+        owners = search.complete(owners, |owners| owners.cover(&reference)).await;
+    }
+    // Nothing has revealed the digests of the layers yet, which are enough to read them.
+    let owners = search.authorize(&name, owners).await?;
     let broken = |what, source| ImageError::Manifest { image: name.clone(), what, source };
     let (config_read, diff_ids) =
         manifest::read_config(&config).map_err(|source| broken("configuration", source))?;
@@ -224,7 +240,7 @@ async fn pull(
     let documents = Documents { config: (id.clone(), config), manifests: plan.documents, platform };
     store
         .blocking(&name, move |store| {
-            let id = store.register_image(documents, &names, Some(SystemTime::now()))?;
+            let id = store.register_image(documents, &names, owners, Some(SystemTime::now()))?;
             if let Some(signed) = signed {
                 signed.store(store, &id)?;
             }

@@ -87,6 +87,10 @@ async fn push(
         Ok((list, ids, preserved.unwrap_or_default()))
     });
     let (list, ids, preserved) = listed.await?;
+    let images = ImageStore { inner: Arc::clone(store) };
+    for id in &ids {
+        images.authorize(id, &name, credentials).await?;
+    }
     let layers = layers(&index, &ids);
     let _lease = Lease::new(store, ids.iter().chain(&layers).cloned().collect());
     let size = |layer: &Digest| store.content.layer_blob(layer).map_or(0, |blob| blob.size);

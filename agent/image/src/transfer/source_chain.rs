@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_proto::spec::image_name::DOCKER_HUB;
+use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use tokio::sync::mpsc;
 
 use crate::error::ImageError;
 use crate::layer::{Feed, LayerError};
 use crate::oci::digest::Digest;
 use crate::oci::manifest::{Blob, MAX_DOCUMENT};
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::peers::PeerFetch;
 use crate::progress::Counter;
@@ -35,6 +36,7 @@ pub(crate) const MAX_CORRUPT_TRANSFERS: usize = 5;
 pub(crate) struct SourceChain {
     store: Arc<Inner>,
     registry: Sources,
+    reference: Reference,
     /// The image's name, if only peers may supply it. Docker Hub is implied by any short name, so
     /// it is not a source for images that were created in the cluster.
     peers_only: Option<String>,
@@ -42,6 +44,8 @@ pub(crate) struct SourceChain {
     manifest: OnceLock<Digest>,
     /// Leases on documents that peers can fetch before the pull completes.
     shared: Mutex<Vec<Lease>>,
+    /// The image's owners, which peers receive with its config.
+    owners: OnceLock<Arc<Owners>>,
     /// The blobs for which peers have sent corrupt data.
     corrupt: Mutex<BTreeMap<Digest, CorruptTransfers>>,
 }
@@ -62,10 +66,12 @@ impl SourceChain {
         Self {
             store: Arc::clone(store),
             registry: Sources::new(&store.registries, reference, credentials),
+            reference: reference.clone(),
             peers_only: (credentials.is_local_image && reference.registry() == DOCKER_HUB)
                 .then(|| reference.familiar()),
             manifest: OnceLock::new(),
             shared: Mutex::default(),
+            owners: OnceLock::new(),
             corrupt: Mutex::default(),
         }
     }
@@ -120,17 +126,22 @@ impl SourceChain {
                 &known
             }
         };
-        self.fetch_small(digest, MAX_DOCUMENT, self.registry.document(Err(digest))).await
+        self.fetch_small(digest, MAX_DOCUMENT, self.registry.document(Err(digest)), drop).await
     }
 
-    /// Fetches and verifies an image config.
-    pub(crate) async fn config(&self, config: &Blob) -> Result<Bytes, ImageError> {
+    /// Fetches and verifies an image config. Also returns the owners that its source knows.
+    pub(crate) async fn config(&self, config: &Blob) -> Result<(Bytes, Owners), ImageError> {
         let (digest, max_len) = (&config.digest, config.size.min(MAX_DOCUMENT));
         let at_registry = async {
             let bytes = self.registry.small_blob(digest, config.size).await?;
             Ok(Fetched { digest: digest.clone(), content_type: None, bytes })
         };
-        Ok(self.fetch_small(digest, max_len, at_registry).await?.bytes)
+        let hold = |mut owners: Owners| {
+            owners.add(self.store.owners(digest));
+            let _ = self.owners.set(self.store.hold_owners(digest, owners));
+        };
+        let bytes = self.fetch_small(digest, max_len, at_registry, hold).await?.bytes;
+        Ok((bytes, self.owners.get().map(|owners| Owners::clone(owners)).unwrap_or_default()))
     }
 
     /// Runs a registry request for content that peers did not supply, if the registry may be used.
@@ -144,30 +155,50 @@ impl SourceChain {
         }
     }
 
+    /// Fetches a document. Before peers can read it here, calls `found` with the owners that the
+    /// source vouches for if the document is a config.
     async fn fetch_small(
         &self,
         digest: &Digest,
         max_len: u64,
         at_registry: impl Future<Output = Result<Fetched, RegistryError>>,
+        found: impl FnOnce(Owners),
     ) -> Result<Fetched, ImageError> {
         let to_fetched = |bytes| Fetched { digest: digest.clone(), content_type: None, bytes };
         if let Some(bytes) = self.read_local(digest).await {
+            found(Owners::default());
             return Ok(to_fetched(bytes));
         }
-        let Some(search) = self.search(digest) else { return Ok(at_registry.await?) };
-        let fetched = match search.document(max_len, PEER_TIMEOUT).await {
-            Some(bytes) => to_fetched(bytes),
+        // The cluster registry serves any blob under any repository's name.
+        let is_external = self.reference.registry() != CLUSTER;
+        let pulled = if is_external { Owners::public() } else { Owners::default() };
+        let Some(search) = self.search(digest) else {
+            let fetched = at_registry.await?;
+            found(pulled);
+            return Ok(fetched);
+        };
+        let (fetched, owners) = match search.document(max_len, PEER_TIMEOUT).await {
+            Some(bytes) => (to_fetched(bytes), self.owners_from(&search).await),
             None => match self.fall_back(at_registry).await {
-                Ok(fetched) => fetched,
+                Ok(fetched) => (fetched, pulled),
                 Err(error) => {
                     search.restart().await;
-                    let found = search.document(max_len, LAST_RESORT_TIMEOUT).await;
-                    to_fetched(found.ok_or(error)?)
+                    let bytes = search.document(max_len, LAST_RESORT_TIMEOUT).await;
+                    (to_fetched(bytes.ok_or(error)?), self.owners_from(&search).await)
                 }
             },
         };
+        found(owners);
         self.share(search, digest, &fetched.bytes).await;
         Ok(fetched)
+    }
+
+    /// Returns the owners that a peer sent. A peer of release 0.1 knows none, so the name counts.
+    async fn owners_from(&self, search: &PeerFetch) -> Owners {
+        match search.owners().await {
+            Some(owners) => Owners::from_proto(&owners),
+            None => Owners::shared(std::slice::from_ref(&self.reference)),
+        }
     }
 
     /// Reads a document from the local store, if it is present and intact.

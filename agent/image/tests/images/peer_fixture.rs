@@ -198,7 +198,7 @@ impl Peers for FakePeers {
                 PeerBehavior::Oversized => {
                     return Ok(BlobPart {
                         data: vec![b' '; length as usize + 1].into(),
-                        size: None,
+                        ..BlobPart::default()
                     });
                 }
                 PeerBehavior::Crashing if at > 0 => {

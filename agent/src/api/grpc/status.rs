@@ -121,6 +121,11 @@ fn image(error: &ImageError, message: String) -> Status {
             }
             _ => Status::unknown(message),
         },
+        ImageError::OtherStack { grant, .. } => Status::permission_denied(message).with_object(
+            shoal_proto::v1::ErrorReason::PermissionRequired,
+            "grant",
+            &format!("image={grant}"),
+        ),
         ImageError::NoManager | ImageError::SeveralNames { .. } => {
             Status::failed_precondition(message)
         }

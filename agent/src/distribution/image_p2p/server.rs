@@ -80,8 +80,12 @@ impl Blobs for BlobServer {
         let Some(ServedPart { part, permit: turn }) = served else {
             return Err(Status::not_found("this node does not have that blob"));
         };
-        let mut response =
-            tonic::Response::new(ReadBlobResponse { data: part.data, size: part.size });
+        let mut response = tonic::Response::new(ReadBlobResponse {
+            data: part.data,
+            size: part.size,
+            owners: part.owners.unwrap_or_default(),
+            knows_owners: true,
+        });
         if let Some(turn) = turn {
             response.extensions_mut().insert(Arc::new(turn));
         }

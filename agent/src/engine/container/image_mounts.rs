@@ -7,7 +7,7 @@ use std::str::FromStr;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use shoal_image::{Digest, Image, ImageError, Platform, Reference, RegistryCredentials};
-use shoal_proto::v1::{ContainerSpec, Mount, MountType};
+use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::effective_mounts;
@@ -41,6 +41,16 @@ pub(crate) fn is_platform_mismatch(name: &str, manifest: &Digest, platform: &Pla
     name.parse().is_ok_and(is_of_index) && host::platform().rank(platform).is_none()
 }
 
+/// Restricts `credentials` if a deployer chose the image `name`.
+pub(crate) fn limited(
+    credentials: RegistryCredentials,
+    limits: &[ImageLimit],
+    name: &str,
+) -> RegistryCredentials {
+    let limit = limits.iter().find(|limit| limit.image == name);
+    credentials.for_reader(limit.map(|limit| limit.reader.clone().unwrap_or_default()))
+}
+
 /// Returns a local image, pulling it if it is missing.
 pub(crate) async fn ensure(
     node: &Node,
@@ -49,7 +59,10 @@ pub(crate) async fn ensure(
 ) -> Result<Image, String> {
     let failed = |error: &dyn std::fmt::Display| format!("the mounted image {name}: {error}");
     match resolve_local(node, name).await.map_err(|error| failed(&error))? {
-        Some(image) => Ok(image),
+        Some(image) => {
+            let checked = node.images.authorize(&image.id, name, credentials).await;
+            checked.map(|()| image).map_err(|error| failed(&error))
+        }
         None => {
             let reference = Reference::from_str(name).map_err(|error| failed(&error))?;
             let pulled = node.images.pull(&reference, &Platform::host(), credentials, |_| {}).await;
@@ -64,12 +77,14 @@ pub(super) async fn pin(
     id: &str,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
+    limits: &[ImageLimit],
 ) -> Result<(), String> {
     for mount in
         effective_mounts(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image)
     {
         // A task's images were already pulled with the service's credentials.
-        let mounted = ensure(node, &mount.source, &node.registry_auth(None)).await?;
+        let credentials = limited(node.registry_auth(None), limits, &mount.source);
+        let mounted = ensure(node, &mount.source, &credentials).await?;
         let pinned = node.images.prepare_snapshot(&snapshot_key(id, mount), &mounted).await;
         pinned.map_err(|error| error.to_string())?;
     }

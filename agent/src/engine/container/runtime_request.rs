@@ -10,7 +10,7 @@ use shoal_files::truncate_text::excerpt;
 use shoal_network::Network;
 use shoal_proto::net::resolver;
 use shoal_proto::spec::signal;
-use shoal_proto::v1::ContainerSpec;
+use shoal_proto::v1::{ContainerSpec, ImageLimit};
 use shoal_runtime::security::capability;
 use shoal_runtime::spec::{self, ContainerOptions};
 use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Seccomp, Streams};
@@ -37,6 +37,8 @@ pub(crate) struct Sandbox {
     pub(crate) namespaces: Namespaces,
     /// Mounts of files injected into this container, such as secrets.
     pub(crate) files: Vec<OciMount>,
+    /// Limits for the mounted images that a deployer chose.
+    pub(crate) image_limits: Vec<ImageLimit>,
 }
 
 impl Sandbox {

@@ -57,7 +57,8 @@ pub(crate) async fn start<T>(
     let CreateParams { id, spec, image, .. } = *params;
     let provided = prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
     provided.map_err(StartError::Setup)?;
-    image_mounts::pin(node, id, spec, image).await.map_err(StartError::Setup)?;
+    let limits = &params.sandbox.image_limits;
+    image_mounts::pin(node, id, spec, image, limits).await.map_err(StartError::Setup)?;
     // This blocks on host filesystem access and pairwise mount checks.
     let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
     let request = request.map_err(StartError::Setup)?;

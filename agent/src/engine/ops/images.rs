@@ -67,6 +67,7 @@ fn to_proto(image: ImageSummary) -> v1::ImageSummary {
         created: image.created.map(timestamp),
         size: image.size,
         platform: Some(image.platform.into()),
+        restricted: image.is_restricted,
         ..v1::ImageSummary::default()
     }
 }
@@ -129,7 +130,8 @@ impl ImageOps {
         &self,
         request: v1::ResolveImageRequest,
     ) -> Result<v1::ResolveImageResponse, OpError> {
-        let v1::ResolveImageRequest { reference, registry_auth, deployed_local_digest } = request;
+        let v1::ResolveImageRequest { reference, registry_auth, deployed_local_digest, reader } =
+            request;
         let reference = Reference::from_str(&reference)?;
         if !deployed_local_digest.is_empty()
             && reference.registry() == DOCKER_HUB
@@ -139,7 +141,12 @@ impl ImageOps {
             return Ok(v1::ResolveImageResponse { digest, cached: true, origin });
         }
         let has_login = registry_auth.is_some();
-        let found = self.images.pin(&reference, &self.node.registry_auth(registry_auth)).await?;
+        let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
+        let found = self.images.pin(&reference, &credentials).await?;
+        // Report a denial during the deploy. The task's node makes the check that counts.
+        if let Some(id) = self.images.id_of(found.digest.as_str()).filter(|_| found.is_local) {
+            self.images.authorize(&id, &reference.familiar(), &credentials).await?;
+        }
         let (digest, cached) = (found.digest.to_string(), found.is_cached);
         let (pinned, shared) = (reference.with_digest(found.digest), self.node.registry_auth(None));
         let origin = if found.is_local {
@@ -173,6 +180,7 @@ impl ImageOps {
         }
         let platforms = request.platforms.iter().map(Platform::from).collect();
         let credentials = self.node.registry_auth(request.registry_auth).for_origin(origin);
+        let credentials = credentials.for_reader(request.reader);
         self.images.replicate(&reference, &platforms, &credentials).await?;
         Ok(v1::ReplicateImageResponse {})
     }
@@ -187,7 +195,8 @@ impl ImageOps {
             .iter()
             .map(|image| Reference::from_str(image))
             .collect::<Result<Vec<_>, _>>()?;
-        let credentials = self.node.registry_auth(request.registry_auths);
+        let credentials =
+            self.node.registry_auth(request.registry_auths).for_reader(request.reader);
         let digest = self.images.create_index(&name, &images, &credentials).await?;
         Ok(v1::CreateImageIndexResponse { digest: digest.to_string() })
     }
@@ -199,7 +208,7 @@ impl ImageOps {
         let reference = Reference::from_str(&request.reference)?;
         let platform = platform(request.platform);
         let name = request.reference;
-        let credentials = self.node.registry_auth(request.registry_auth);
+        let credentials = self.node.registry_auth(request.registry_auth).for_reader(request.reader);
         let (images, history) = (self.images.clone(), Arc::clone(self.standalone.history()));
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {
@@ -235,9 +244,9 @@ impl ImageOps {
         request: v1::PushImageRequest,
     ) -> Result<OpStream<PushImageProgress>, OpError> {
         use push_image_progress::Progress;
-        let v1::PushImageRequest { reference, registry_auth, by_digest } = request;
+        let v1::PushImageRequest { reference, registry_auth, by_digest, reader } = request;
         let reference = Reference::from_str(&reference)?;
-        let credentials = self.node.registry_auth(registry_auth);
+        let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
         tokio::spawn(async move {

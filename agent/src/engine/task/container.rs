@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use shoal_image::{Image, Platform, Reference};
+use shoal_image::{Image, Platform, Reference, RegistryCredentials};
 use shoal_network::{AttachRequest, InterfaceSettings, PublishedPort};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
@@ -68,7 +68,7 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     let image = image(node, task).await?;
     for name in container::image_mounts::mounted(&container_spec(task)) {
         let provided =
-            container::image_mounts::ensure(node, name, &node.task_registry_auth(task)).await;
+            container::image_mounts::ensure(node, name, &credentials(node, task, name)).await;
         provided.map_err(TaskError::Rejected)?;
     }
     let is_task = |owner: &str| node.statuses.status(owner).is_some();
@@ -89,6 +89,11 @@ fn platform(spec: &TaskSpec, own: &Platform) -> Option<Platform> {
     let requested = spec.placement.iter().flat_map(|placement| &placement.platforms);
     let requested = requested.filter(|one| !one.architecture.is_empty()).map(Platform::from);
     requested.filter(|one| own.runs(one)).min_by_key(|one| own.rank(one).unwrap_or(u8::MAX))
+}
+
+/// Returns the credentials with which the task reads the image `name`.
+fn credentials(node: &Node, task: &Task, name: &str) -> RegistryCredentials {
+    container::image_mounts::limited(node.task_registry_auth(task), &task.image_limits, name)
 }
 
 /// Resolves or pulls the task's image according to its pull policy.
@@ -112,24 +117,25 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     let local = local.filter(matches_platform);
     let is_new = local.is_none();
     let reference = || Reference::from_str(&name).map_err(rejected);
+    let credentials = credentials(node, task, &name).for_origin(origin);
     match (pull, local) {
         (PullPolicy::Never, None) => {
             return Err(TaskError::Rejected(format!(
                 "image {name} is not on this node, and the pull policy is never"
             )));
         }
-        (PullPolicy::Missing | PullPolicy::Never, Some(image)) => return Ok(image),
-        (PullPolicy::Always, Some(image)) => {
-            let pulled = node.images.pulled_at(&reference()?);
-            let age = pulled.and_then(|at| at.elapsed().ok());
-            let is_fresh = after.zip(age).is_some_and(|(after, age)| age < after);
-            if is_fresh {
+        (_, Some(image)) => {
+            let is_usable = pull != PullPolicy::Always || {
+                let age = node.images.pulled_at(&reference()?).and_then(|at| at.elapsed().ok());
+                after.zip(age).is_some_and(|(after, age)| age < after)
+            };
+            if is_usable {
+                node.images.authorize(&image.id, &name, &credentials).await.map_err(rejected)?;
                 return Ok(image);
             }
         }
         (PullPolicy::Missing | PullPolicy::Always, None) => {}
     }
-    let credentials = node.task_registry_auth(task).for_origin(origin);
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image =
@@ -212,6 +218,7 @@ pub(super) async fn start(
     let networks = interfaces.iter().map(|one| (&one.network, one.address));
     let mut sandbox = Sandbox::new(container::uts_name(&task.id, &spec), networks);
     (sandbox.files, sandbox.namespaces) = (files, namespaces);
+    sandbox.image_limits.clone_from(&task.image_limits);
     let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
     let is_within = |id: &str| modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
     // Only shared namespaces need a running container. Shared volumes outlive it.

@@ -83,6 +83,7 @@ pub(crate) async fn pull_private(
             origin: ImageOrigin::Private.into(),
             platforms: platforms.into_iter().map(Into::into).collect(),
             registry_auth: credentials(reference),
+            reader: None,
         };
         let mut images = client.images.clone();
         pulls.spawn(async move { (image, images.replicate_image(request).await) });

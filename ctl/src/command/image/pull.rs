@@ -40,6 +40,7 @@ pub(in crate::command) async fn run(client: &mut Client, args: Pull) -> anyhow::
         reference: args.image.clone(),
         platform: args.platform.clone(),
         registry_auth,
+        reader: None,
     };
     let mut steps = client.images.pull_image(request).await?.into_inner();
     let mut layers = LayerDisplay::new(args.quiet);

@@ -82,6 +82,7 @@ pub(in crate::command) async fn push_as(
         reference: name.to_owned(),
         registry_auth: credentials::for_image(name),
         by_digest,
+        reader: None,
     };
     let mut steps = client.images.push_image(request).await?.into_inner();
     let mut layers = LayerDisplay::new(is_quiet);

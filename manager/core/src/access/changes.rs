@@ -14,7 +14,7 @@ use crate::{revision, stack_history};
 
 impl Policy<'_> {
     /// Checks that the user may make `changes`. Also records the owner of new secrets and configs,
-    /// and marks the services whose image tags nodes must not adopt.
+    /// and how far nodes may trust the image names in services.
     ///
     /// # Errors
     /// Returns the first missing permission.
@@ -36,6 +36,7 @@ impl Policy<'_> {
                 _ => {}
             }
         }
+        self.check_backup_secrets(changes)?;
         self.check_automatic_rollbacks(changes)?;
         self.check_quota(changes)
     }
@@ -75,6 +76,7 @@ impl Policy<'_> {
                 if old != Some(service.image()) && self.check_tag(service.image()).is_err() {
                     Arc::make_mut(service).untrusted_tag = true;
                 }
+                self.limit_images(service);
             }
             Object::Payload(payload) if payload.stack.is_none() => {
                 let name = payload.spec.name.clone();

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use shoal_proto::ByteSize;
+pub(super) use shoal_proto::text::wildcard::matches;
 
 /// The type of resource that a grant opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,16 +155,6 @@ impl Grant {
 pub(super) fn capability_name(name: &str) -> String {
     let name = name.to_ascii_uppercase();
     name.strip_prefix("CAP_").unwrap_or(&name).to_owned()
-}
-
-/// Matches `text` against a pattern in which `*` stands for any sequence of characters.
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
-    let Some((first, pattern)) = pattern.split_once('*') else { return pattern == text };
-    let (middle, last) = pattern.rsplit_once('*').unwrap_or(("", pattern));
-    let Some(rest) = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else {
-        return false;
-    };
-    middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some()
 }
 
 impl FromStr for Grant {

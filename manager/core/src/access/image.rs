@@ -1,20 +1,19 @@
 //! Decides which image names a deployer may use and assign, and confines a deployer's builds.
 //!
 //! The repositories `STACK`, `STACK-*`, `STACK_*` and `STACK/*` belong to a stack, both without a
-//! registry and in the cluster registry.
+//! registry and in the cluster registry. A name does not tell which image it resolves to, so nodes
+//! make the final check (see `image_reader`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::spec::image_name::{self, CLUSTER, DOCKER_HUB};
+use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, TaskSpec};
 
 use super::{Denied, GrantKind, Policy};
 use crate::store::Service;
 use crate::volume::mounts;
-
-pub(super) const SEPARATORS: [char; 3] = ['-', '_', '/'];
 
 impl Policy<'_> {
     /// Checks that the user may create, move, remove or push the tag `name`.
@@ -33,7 +32,7 @@ impl Policy<'_> {
                 !images(task).all(is_harmless)
             })
         };
-        if path.is_some_and(|path| self.namespace(&path, &SEPARATORS).is_some())
+        if path.is_some_and(|path| self.namespace(&path, &STACK_SEPARATORS).is_some())
             && !self.store.services().any(is_affected)
         {
             return Ok(());
@@ -54,12 +53,12 @@ impl Policy<'_> {
         }
     }
 
-    fn denied_repositories(&self) -> BTreeSet<String> {
+    pub(super) fn denied_repositories(&self) -> BTreeSet<String> {
         let is_built_for_stack = |service: &Service, repository: &str| {
             let is_local = service.spec.task.as_ref()?.image_origin() == ImageOrigin::Local
                 || image_name::split_registry(repository).0 == CLUSTER;
             let (path, stack) = (local_path(repository)?, self.stack_name(service.stack)?);
-            Some(is_local && path.strip_prefix(&stack)?.starts_with(SEPARATORS))
+            Some(is_local && path.strip_prefix(&stack)?.starts_with(STACK_SEPARATORS))
         };
         self.store
             .services()
@@ -94,6 +93,7 @@ impl Policy<'_> {
         }
         spec.cache_scope = format!("[{}]", self.access.stacks.join(","));
         spec.denied_images = self.denied_repositories().into_iter().collect();
+        (spec.reader, spec.owners) = (Some(self.image_reader()), self.image_owners(&spec.tags));
         for context in spec.context.iter_mut().chain(spec.additional_contexts.values_mut()) {
             match &mut context.source {
                 Some(Source::Listed(name)) => name.insert_str(0, &spec.cache_scope),
@@ -112,14 +112,8 @@ impl Policy<'_> {
 }
 
 /// Returns the images that a task runs or mounts.
-fn images(task: &TaskSpec) -> impl Iterator<Item = &str> {
+pub(super) fn images(task: &TaskSpec) -> impl Iterator<Item = &str> {
     let mounted = mounts::of_task(task).filter(|mount| mount.r#type() == MountType::Image);
     let own = task.container.iter().map(|container| container.image.as_str());
     own.chain(mounted.map(|mount| mount.source.as_str()))
-}
-
-/// Returns the path of a repository with a trailing slash, unless it names an external registry.
-fn local_path(repository: &str) -> Option<String> {
-    let (registry, path) = image_name::split_registry(repository);
-    [DOCKER_HUB, CLUSTER].contains(&registry).then(|| format!("{path}/"))
 }

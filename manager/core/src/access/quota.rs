@@ -5,10 +5,10 @@
 
 use prost::Message as _;
 use shoal_proto::ByteSize;
+use shoal_proto::spec::image_name::STACK_SEPARATORS;
 use shoal_proto::spec::image_name::{self, CLUSTER};
 use shoal_proto::v1::{self, MountType, PayloadKind, build_request};
 
-use super::image::SEPARATORS;
 use super::target::target;
 use super::token::is_legacy_cluster;
 use super::{Denied, Grant, GrantKind, Policy, RequestError};
@@ -179,7 +179,7 @@ impl Policy<'_> {
     /// Returns whether a manifest or tag is in a repository whose name the user may assign.
     fn may_push(&self, payload: &Payload) -> bool {
         let path = payload.spec.name.split(['@', ':']).next().unwrap_or_default();
-        self.namespace(&format!("{path}/"), &SEPARATORS).is_some()
+        self.namespace(&format!("{path}/"), &STACK_SEPARATORS).is_some()
             || self.require_grant(GrantKind::Image, &format!("{CLUSTER}/{path}"), "").is_ok()
     }
 }

@@ -229,6 +229,7 @@ impl Policy<'_> {
             }
             _ => return Ok(false),
         }
+        self.set_reader(method, message)?;
         Ok(true)
     }
 

@@ -311,6 +311,51 @@ fn image_tags_belong_to_their_stack() {
 }
 
 #[test]
+fn only_images_that_a_deployer_introduces_are_limited() {
+    let cluster = &mut Cluster::default();
+    let deploy = |cluster: &mut Cluster, image: &str, grants: Option<&[&str]>| {
+        let mut spec = stack_spec("a", &["web"]);
+        container(&mut spec, "web").image = image.into();
+        cluster.commit(|store, context, changes| {
+            deploy_stack(store, spec, false, context, changes).unwrap();
+            grants.inspect(|grants| assert_eq!(authorize(store, grants, changes), "ok"));
+        });
+        let limits = cluster.store.service_by_name("a_web").unwrap().image_limits.iter();
+        let grants = |limit: &v1::ImageLimit| limit.reader.clone().unwrap().grants;
+        limits.map(|limit| format!("{} {:?}", limit.image, grants(limit))).collect::<Vec<_>>()
+    };
+    assert!(deploy(cluster, "old", Some(&[])).is_empty(), "an older manager would lose the limit");
+    let state = v1::ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+    cluster.put(crate::store::Cluster { meta: Default::default(), state });
+    assert!(deploy(cluster, "admin", None).is_empty());
+    assert_eq!(deploy(cluster, "new", Some(&[])), ["new []"]);
+    assert_eq!(deploy(cluster, "old", Some(&[])), ["new []"]);
+    assert_eq!(deploy(cluster, "new", None), ["new []"]);
+    assert_eq!(deploy(cluster, "admin", Some(&[])), ["new []"]);
+    assert_eq!(deploy(cluster, "new", Some(&["image=x"])), [r#"new ["x"]"#]);
+}
+
+#[test]
+fn changing_the_secret_of_a_backup_needs_its_grant() {
+    let cluster = &mut Cluster::default();
+    let mut spec = with_secret(with_volume("a", "a_data"));
+    let repository = v1::BackupRepository {
+        location: "/backups".into(),
+        password_secret: "a_key".into(),
+        ..Default::default()
+    };
+    let policy = v1::BackupPolicy { repository: Some(repository), ..Default::default() };
+    spec.volumes[0].backup = Some(policy);
+    deploy_as_admin(cluster, spec.clone());
+    assert_eq!(try_deploy(cluster, &spec, &[]), "ok");
+    spec.payloads[0].data = b"new".into();
+    assert_needs(cluster, &spec, "backup=/backups");
+    // Adding the policy again would need the grant.
+    spec.volumes[0].backup = None;
+    assert_eq!(try_deploy(cluster, &spec, &[]), "ok");
+}
+
+#[test]
 fn responses_show_values_only_to_their_owner() {
     let cluster = &mut Cluster::default();
     for (stack, env, args) in [("a", "KEY=x=y", 1), ("b", "KEY=<redacted>", 0)] {

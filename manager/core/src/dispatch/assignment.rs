@@ -9,6 +9,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, AssignmentChange, TaskState};
 use shoal_proto::{NodeId, PayloadId, TaskId, VolumeId};
 
+use crate::access::task_image_limits;
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -26,6 +27,8 @@ struct LocalAssignments {
     /// The node's tasks as of the last relevant change. The node's own status reports do not
     /// trigger a refresh.
     tasks: BTreeMap<TaskId, Arc<Task>>,
+    /// The limits of the tasks whose images a deployer chose.
+    image_limits: BTreeMap<TaskId, Vec<v1::ImageLimit>>,
     /// Secrets and configs of non-terminal tasks.
     payloads: BTreeMap<PayloadId, Arc<Payload>>,
     /// Records of the volumes of which the node has a copy.
@@ -50,7 +53,10 @@ impl Assignments {
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
         let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
         let volume_steps = crate::volume_operation::steps::for_node(store, node);
-        let local = Arc::new(LocalAssignments { tasks, payloads, volumes, volume_steps });
+        let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
+        let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
+        let local =
+            Arc::new(LocalAssignments { tasks, image_limits, payloads, volumes, volume_steps });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }
     }
@@ -180,7 +186,8 @@ impl LocalAssignments {
                 old.meta.version == task.meta.version && old.desired == task.desired
             });
             if !known {
-                changes.push(Change::Task((&**task).into()));
+                let image_limits = self.image_limits.get(id).cloned().unwrap_or_default();
+                changes.push(Change::Task(v1::Task { image_limits, ..(&**task).into() }));
             }
         }
         let gone = old.tasks.keys().filter(|id| !self.tasks.contains_key(*id));

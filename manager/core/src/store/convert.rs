@@ -140,6 +140,7 @@ impl From<&Service> for v1::Service {
             update: Some(service.update.clone()),
             job: Some(service.job.clone()),
             untrusted_tag: service.untrusted_tag,
+            image_limits: service.image_limits.clone(),
             registry_auth_id: text_of(&service.registry_auth),
         }
     }
@@ -170,6 +171,7 @@ impl TryFrom<v1::Service> for Service {
             update: service.update.unwrap_or_default(),
             job: service.job.unwrap_or_default(),
             untrusted_tag: service.untrusted_tag,
+            image_limits: service.image_limits,
             registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })
     }
@@ -269,6 +271,7 @@ impl Task {
             failures: task.failures,
             first_start: task.first_start,
             untrusted_tag: task.untrusted_tag,
+            image_limits: Vec::new(),
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),

@@ -144,6 +144,8 @@ pub struct Service {
     /// Whether a deployer has chosen the digest for a tag that the deployer may not assign. Nodes
     /// then do not adopt the tags of the service's images.
     pub untrusted_tag: bool,
+    /// The images in the service's revisions that a deployer chose, and what they may resolve to.
+    pub image_limits: Vec<shoal_proto::v1::ImageLimit>,
 }
 
 /// Returns the custom container name, which applies in addition to `NAME.SLOT`.

@@ -16,7 +16,7 @@ use shoal_proto::v1::{
 };
 
 pub use policy::PolicyError;
-pub(crate) use policy::{check_stack, has_policy, secret_users};
+pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users};
 pub(crate) use schedule::BackupScheduler;
 
 use super::request::volume_to_fill;

@@ -22,6 +22,7 @@ use crate::error::ImageError;
 use crate::oci::digest::Digest;
 use crate::oci::image::Image;
 use crate::oci::manifest::MAX_LAYERS;
+use crate::oci::owners::Owners;
 use crate::oci::reference::Reference;
 use crate::registry::RegistryCredentials;
 use crate::store::assemble::{Documents, base_config};
@@ -134,7 +135,9 @@ impl RemoteCache {
         for name in &self.from {
             let local = store.resolve(&name.familiar()).await.ok().flatten();
             let pulled = match local.filter(|_| store.shadows_official_image(name)) {
-                Some(image) => Ok(image),
+                Some(image) => {
+                    store.authorize(&image.id, &name.familiar(), credentials).await.map(|()| image)
+                }
                 None => store.pull(name, &Platform::host(), credentials, |_| ()).await,
             };
             let loaded = match pulled {
@@ -176,11 +179,12 @@ impl RemoteCache {
         store: &ImageStore,
         credentials: &RegistryCredentials,
         records: &CacheRecords,
+        owners: &Owners,
         report: &Reporter,
     ) -> Result<(), BuildError> {
         for Target { name, is_optional } in &self.to {
-            let (steps, own) = (sorted_records(records), name.clone());
-            let keep = move |store: &Arc<Inner>| store_cache_image(store, steps, &own);
+            let (steps, own, owners) = (sorted_records(records), name.clone(), owners.clone());
+            let keep = move |store: &Arc<Inner>| store_cache_image(store, steps, &own, owners);
             let sent = async {
                 store.blocking("the build cache", keep).await?;
                 store.push(name, credentials, |_| ()).await
@@ -260,6 +264,7 @@ fn store_cache_image(
     store: &Arc<Inner>,
     mut steps: Vec<CacheRecord>,
     name: &Reference,
+    owners: Owners,
 ) -> Result<(), ImageError> {
     let mut layers = Vec::new();
     steps.retain(|step| match &step.result.layer {
@@ -279,7 +284,7 @@ fn store_cache_image(
     let config = (Digest::of(&bytes), bytes);
     let _lease = Lease::new(store, layers);
     let documents = Documents { config, manifests: Vec::new(), platform };
-    store.register_image(documents, std::slice::from_ref(name), None).map(drop)
+    store.register_image(documents, std::slice::from_ref(name), owners, None).map(drop)
 }
 
 #[cfg(test)]

@@ -262,7 +262,8 @@ impl Solver {
         }
         let repository = shoal_proto::spec::image_name::repository(name);
         if self.spec.denied_images.contains(&repository) {
-            return Err(ImageError::OtherStack(repository));
+            let user = self.credentials.reader.iter().map(|one| one.user.as_str()).collect();
+            return Err(ImageError::OtherStack { image: name.to_owned(), grant: repository, user });
         }
         let (store, _permit) = (&self.store, self.fetches.acquire().await);
         let known = if self.spec.pull { None } else { store.catalog.current().find_exact(name) };
@@ -311,6 +312,7 @@ impl Solver {
                 pulled.map_err(described)?.id
             }
         };
+        ImageStore { inner: Arc::clone(store) }.authorize(&id, name, &self.credentials).await?;
         let layers = Arc::clone(&self.layers);
         store.blocking(name, move |store| load_base(store, &id, &layers)).await
     }

@@ -19,6 +19,7 @@ fn index(images: &[(&str, &[&str])]) -> Index {
             size: 1,
             signatures: BTreeMap::new(),
             created: None,
+            owners: Some(Owners::public()),
             platform: "linux/amd64".parse().unwrap(),
         };
         let names: Vec<_> = names.iter().map(|text| name(text)).collect();
@@ -154,4 +155,26 @@ fn exact_lookup_rejects_id_prefix() {
         assert_eq!(index.find_exact(whole).as_ref(), Some(&id), "{whole}");
     }
     assert_eq!(index.find_exact(&id.hex()[..2]), None);
+}
+
+#[test]
+fn owners_of_old_images_follow_their_names() {
+    let images: [(&str, &[&str]); 5] = [
+        ("built", &["bank-db:1"]),
+        ("own", &["shop-web:1"]),
+        ("imported", &["busybox:1"]),
+        ("pulled", &["bank:1"]),
+        ("untagged", &[]),
+    ];
+    let mut index = index(&images);
+    index.set_pulled(&name("bank:1"), SystemTime::now());
+    index.images.values_mut().for_each(|image| image.owners = None);
+    index.infer_owners();
+    let reader = shoal_proto::v1::ImageReader {
+        stacks: vec!["shop".to_owned()],
+        other_stacks: vec!["bank".to_owned()],
+        ..Default::default()
+    };
+    let is_permitted = |id: Digest| index.owners(&id).unwrap().permit(&reader, &id);
+    assert_eq!(images.map(|(id, _)| is_permitted(digest(id))), [false, true, true, true, false]);
 }

@@ -85,6 +85,7 @@ impl Replica {
             origin: (*origin).into(),
             platforms: platforms.iter().cloned().map(Into::into).collect(),
             registry_auth: None,
+            reader: None,
         };
         ImagesClient::new(channel).replicate_image(request).await?;
         Ok(())

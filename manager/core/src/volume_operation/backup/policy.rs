@@ -86,6 +86,21 @@ pub(crate) fn secret_users(store: &Store, secret: &str) -> Vec<String> {
     users.map(|(_, volume, _)| format!("the backups of volume {volume}")).collect()
 }
 
+/// Returns the repositories that policies and running operations open with a secret, each with the
+/// name of its volume.
+pub(crate) fn repositories_using<'a>(
+    store: &'a Store,
+    secret: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a BackupRepository)> {
+    let running = store.volumes().filter_map(|volume| {
+        Some((volume.name.as_str(), volume.running_operation()?.backup.as_ref()?.policy.as_ref()?))
+    });
+    let policies = all(store).map(|(_, volume, policy)| (volume, policy)).chain(running);
+    policies
+        .filter_map(|(volume, policy)| Some((volume, policy.repository.as_ref()?)))
+        .filter(move |(_, repository)| secret_names(repository).any(|name| name == secret))
+}
+
 fn secret_names(repository: &BackupRepository) -> impl Iterator<Item = &String> {
     let credentials = Some(&repository.credentials_secret).filter(|name| !name.is_empty());
     [&repository.password_secret].into_iter().chain(credentials)

@@ -38,6 +38,7 @@ const COLUMNS: Column<ClusterImage>[] = [
     cell: ({ names }) => names.join(", ") || <span class="muted">Untagged</span>,
   },
   { title: "ID", cell: ({ id }) => <code>{shortId(id)}</code> },
+  { title: "Usable by", cell: ({ restricted }) => (restricted ? "Its stacks" : "") },
   { title: "Architecture", cell: ({ platform }) => platform?.architecture },
   {
     title: "Nodes",

@@ -1,0 +1,150 @@
+//! Checks that a deployer may read a resolved image.
+//!
+//! This node may not know all owners: another stack may have built the same image on another node,
+//! or a registry may have it. Peers and the registry are therefore asked before a denial.
+
+use std::collections::BTreeSet;
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
+use tokio::time::timeout;
+
+use crate::error::ImageError;
+use crate::oci::digest::Digest;
+use crate::oci::manifest::MAX_DOCUMENT;
+use crate::oci::owners::Owners;
+use crate::oci::reference::Reference;
+use crate::registry::{RegistryCredentials, Sources};
+use crate::store::peer_client::BlobRequest;
+use crate::store::{ImageStore, Inner};
+
+/// Maximum number of lookups of peers. Each returns up to four.
+const MAX_LOOKUPS: usize = 16;
+/// Timeout of one request to a peer or a registry.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl ImageStore {
+    /// Checks that the reader in `credentials`, if any, may read the local image `id`, to which
+    /// `name` has resolved.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ImageError::OtherStack`] if the image belongs to other stacks.
+    pub async fn authorize(
+        &self,
+        id: &Digest,
+        name: &str,
+        credentials: &RegistryCredentials,
+    ) -> Result<(), ImageError> {
+        let known = self.inner.owners(id);
+        if credentials.reader.as_ref().is_none_or(|reader| known.permit(reader, id)) {
+            return Ok(());
+        }
+        let index = self.inner.catalog.current();
+        let image = index.images.get(id).ok_or_else(|| ImageError::NotFound(name.to_owned()))?;
+        let reference = name.parse::<Reference>().ok().filter(|one| !index.is_created_locally(one));
+        let top = reference.as_ref().and_then(|reference| index.top_digest(reference));
+        let top = top.filter(|top| image.documents.contains(top));
+        let search = OwnerSearch {
+            store: &self.inner,
+            id,
+            manifest: top.as_ref().unwrap_or(&image.manifest),
+            reference: reference.as_ref().filter(|_| top.is_some()),
+            credentials,
+        };
+        let (id, owners) = (id.clone(), search.authorize(name, known).await?);
+        let add = move |store: &Arc<Inner>| {
+            store.add(|index| {
+                index.add_owners(&id, owners);
+                Ok(())
+            })
+        };
+        self.blocking(name, add).await
+    }
+}
+
+/// A search for further owners of an image.
+pub(super) struct OwnerSearch<'a> {
+    pub(super) store: &'a Arc<Inner>,
+    pub(super) id: &'a Digest,
+    /// A manifest or index that is known to lead to `id`.
+    pub(super) manifest: &'a Digest,
+    /// The name whose registry may have the image.
+    pub(super) reference: Option<&'a Reference>,
+    pub(super) credentials: &'a RegistryCredentials,
+}
+
+impl OwnerSearch<'_> {
+    /// Returns `known` with the further owners that permit the reader, or the denial.
+    pub(super) async fn authorize(&self, name: &str, known: Owners) -> Result<Owners, ImageError> {
+        let Some(reader) = &self.credentials.reader else { return Ok(known) };
+        let owners = self.complete(known, |owners| owners.permit(reader, self.id)).await;
+        if owners.permit(reader, self.id) {
+            return Ok(owners);
+        }
+        let (grant, user) = (owners.grant(self.id), reader.user.clone());
+        Err(ImageError::OtherStack { image: name.to_owned(), grant, user })
+    }
+
+    /// Adds what peers and the registry know to `owners`, until `is_enough` accepts them.
+    pub(super) async fn complete(
+        &self,
+        mut owners: Owners,
+        is_enough: impl Fn(&Owners) -> bool + Sync,
+    ) -> Owners {
+        if !is_enough(&owners) {
+            self.ask_peers(&mut owners, &is_enough).await;
+        }
+        if !is_enough(&owners)
+            && let Ok(Some(more)) = timeout(REQUEST_TIMEOUT, self.ask_registry(&owners)).await
+        {
+            owners.add(more);
+        }
+        owners
+    }
+
+    async fn ask_peers(&self, owners: &mut Owners, is_enough: &(impl Fn(&Owners) -> bool + Sync)) {
+        let Some(peers) = self.store.peers.get() else { return };
+        let (blob, manifest) = (self.id.clone(), Some(self.manifest.clone()));
+        let request = BlobRequest { blob, manifest, is_last_resort: true, any_form: false };
+        let mut asked = BTreeSet::new();
+        for _ in 0..MAX_LOOKUPS {
+            let mut found = peers.find(&request, &asked).await;
+            found.retain(|peer| asked.insert(peer.node));
+            let mut reads = Vec::new();
+            for peer in &found {
+                reads.push(timeout(REQUEST_TIMEOUT, peers.read(peer, &request, 0, 1)));
+            }
+            for part in join_all(reads).await.into_iter().flatten().flatten() {
+                owners.add(Owners::from_proto(&part.owners.unwrap_or_default()));
+            }
+            if found.is_empty() || is_enough(owners) {
+                break;
+            }
+        }
+        peers.report_finished(self.id, false);
+    }
+
+    /// Returns the owners that follow from the registry's having the image.
+    async fn ask_registry(&self, known: &Owners) -> Option<Owners> {
+        let reference = self.reference?;
+        let registry = Sources::new(&self.store.registries, reference, self.credentials);
+        if reference.registry() == CLUSTER {
+            registry.digest(self.manifest.as_str()).await.ok()?;
+            let owners = if known.is_private() { Owners::private } else { Owners::shared };
+            return Some(owners(slice::from_ref(reference)));
+        }
+        // Docker Hub is implied by any short name, and is not told about images built here.
+        let is_short = !reference.familiar().contains('/');
+        if reference.registry() == DOCKER_HUB
+            && (self.credentials.is_local_image || is_short && known.is_private())
+        {
+            return None;
+        }
+        // A deployer's registry can claim any digest. Only the config's contents are proof.
+        registry.small_blob(self.id, MAX_DOCUMENT).await.ok().map(|_| Owners::public())
+    }
+}

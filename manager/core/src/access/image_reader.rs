@@ -1,0 +1,153 @@
+//! Describes a deployer to the node that resolves an image name (docs/internals/decisions/0070).
+//!
+//! A request carries the [`ImageReader`]. A task starts later, so its service stores a reader for
+//! each image name that a deployer has introduced. Other names were chosen by an admin, or before
+//! the cluster recorded limits, and the service may keep them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use prost::{DecodeError, Message};
+use shoal_proto::Feature;
+use shoal_proto::spec::image_name::{self, STACK_SEPARATORS, local_path};
+use shoal_proto::v1::{self, Access, ImageLimit, ImageOwner, ImageReader, TaskState, UserRole};
+
+use super::image::images;
+use super::{Grant, GrantKind, Policy};
+use crate::store::{Service, Store, Task};
+use crate::upgrade::cluster_protocol;
+
+impl Policy<'_> {
+    /// Returns the part of the user's reader that does not depend on the cluster state.
+    fn stored_reader(&self) -> ImageReader {
+        let grants = self.access.grants.iter().filter_map(|text| text.parse::<Grant>().ok());
+        let grants = grants.filter(|grant| grant.kind == GrantKind::Image);
+        ImageReader {
+            stacks: self.access.stacks.clone(),
+            grants: grants.map(|grant| grant.pattern).collect(),
+            user: self.user.to_owned(),
+            ..ImageReader::default()
+        }
+    }
+
+    pub(super) fn image_reader(&self) -> ImageReader {
+        let stacks = self.store.stacks().map(|stack| &stack.spec.name);
+        let repositories = self.denied_repositories().into_iter();
+        ImageReader {
+            other_stacks: stacks.filter(|name| !self.manages(name)).cloned().collect(),
+            other_repositories: repositories
+                .filter(|one| self.stack_named_in(one).is_some())
+                .collect(),
+            ..self.stored_reader()
+        }
+    }
+
+    /// Returns the user's stack that `repository` is named after.
+    fn stack_named_in(&self, repository: &str) -> Option<String> {
+        self.namespace(&local_path(repository)?, &STACK_SEPARATORS).map(str::to_owned)
+    }
+
+    /// Returns the owners of an image that the user builds with `tags`. If no tag names a stack, the
+    /// image belongs to all of the user's stacks.
+    pub(super) fn image_owners(&self, tags: &[String]) -> Vec<ImageOwner> {
+        let mut repositories: BTreeSet<_> =
+            tags.iter().map(|tag| image_name::repository(tag)).collect();
+        repositories.extend(tags.is_empty().then(String::new));
+        let mut owners = Vec::new();
+        for repository in repositories {
+            let stacks = self.stack_named_in(&repository).map(|stack| vec![stack]);
+            let owner = |stack| ImageOwner { repository: repository.clone(), stack, shared: false };
+            owners.extend(
+                stacks.unwrap_or_else(|| self.access.stacks.clone()).into_iter().map(owner),
+            );
+        }
+        owners
+    }
+
+    /// Replaces the reader in a request of `method`, if it has one.
+    pub(super) fn set_reader(
+        &self,
+        method: &str,
+        message: &mut Vec<u8>,
+    ) -> Result<(), DecodeError> {
+        match method {
+            "ResolveImage" => {
+                self.set(message, |one: &mut v1::ResolveImageRequest| &mut one.reader)
+            }
+            "PullImage" => self.set(message, |one: &mut v1::PullImageRequest| &mut one.reader),
+            "PushImage" => self.set(message, |one: &mut v1::PushImageRequest| &mut one.reader),
+            "TagImage" => self.set(message, |one: &mut v1::TagImageRequest| &mut one.reader),
+            "ReplicateImage" => {
+                self.set(message, |one: &mut v1::ReplicateImageRequest| &mut one.reader)
+            }
+            "CreateImageIndex" => {
+                self.set(message, |one: &mut v1::CreateImageIndexRequest| &mut one.reader)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn set<M: Message + Default>(
+        &self,
+        message: &mut Vec<u8>,
+        field: fn(&mut M) -> &mut Option<ImageReader>,
+    ) -> Result<(), DecodeError> {
+        let mut request = M::decode(&message[..])?;
+        *field(&mut request) = Some(self.image_reader());
+        *message = request.encode_to_vec();
+        Ok(())
+    }
+
+    /// Records the user's reader for the images that a new task spec introduces, and adds it to the
+    /// existing limits of its other images.
+    pub(super) fn limit_images(&self, service: &mut Arc<Service>) {
+        let old = self.store.service(service.id);
+        if !Feature::ImageLimits.is_in(cluster_protocol(self.store))
+            || old.is_some_and(|old| old.spec.task == service.spec.task)
+        {
+            return;
+        }
+        let revisions = self.store.revisions(service.id).flat_map(|one| &one.spec.task);
+        let tasks = self.store.service_tasks(service.id).map(|task| &*task.spec);
+        let specs = revisions.chain(tasks).chain(old.into_iter().flat_map(|old| &old.spec.task));
+        let known: BTreeSet<&str> = specs.flat_map(images).collect();
+        let mut limits = old.map(|old| old.image_limits.clone()).unwrap_or_default();
+        limits.retain(|limit| known.contains(limit.image.as_str()));
+        let own = self.stored_reader();
+        for image in service.spec.task.iter().flat_map(images) {
+            if let Some(limit) = limits.iter_mut().find(|limit| limit.image == image) {
+                let reader = limit.reader.get_or_insert_default();
+                add_missing(&mut reader.stacks, &own.stacks);
+                add_missing(&mut reader.grants, &own.grants);
+                reader.user.clone_from(&own.user);
+            } else if !known.contains(image) {
+                limits.push(ImageLimit { image: image.to_owned(), reader: Some(own.clone()) });
+            }
+        }
+        Arc::make_mut(service).image_limits = limits;
+    }
+}
+
+fn add_missing(all: &mut Vec<String>, more: &[String]) {
+    all.extend_from_slice(more);
+    all.sort();
+    all.dedup();
+}
+
+/// Returns the limits that the node of `task` must enforce.
+pub(crate) fn task_image_limits(store: &Store, task: &Task) -> Vec<ImageLimit> {
+    let Some(service) = store.service(task.service) else { return Vec::new() };
+    let is_used = |limit: &&ImageLimit| images(&task.spec).any(|image| image == limit.image);
+    let mut limits: Vec<_> = service.image_limits.iter().filter(is_used).cloned().collect();
+    // The lists are long in a large cluster, and a running task has resolved its images.
+    if task.state() < TaskState::Running {
+        for reader in limits.iter_mut().filter_map(|limit| limit.reader.as_mut()) {
+            let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
+            let access = Access { role, stacks, ..Access::default() };
+            let grants = std::mem::take(&mut reader.grants);
+            let current = Policy::new(store, &access).for_user(&reader.user).image_reader();
+            *reader = ImageReader { grants, ..current };
+        }
+    }
+    limits
+}
