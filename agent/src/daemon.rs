@@ -81,7 +81,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let (docker_api, docker_sockets, _docker_files) = DockerServer::bind(&config)?;
-    let node = open_node(&config, &identity, advertised.clone(), docker_sockets).await?;
+    let node = open_node(&config, &identity, listen, advertised.clone(), docker_sockets).await?;
     let managers = Managers::new(advertised.clone());
     let setup = ManagerSetup {
         data_dir: config.data_dir.clone(),
@@ -446,6 +446,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
 async fn open_node(
     config: &Config,
     identity: &Identity,
+    listen: SocketAddr,
     advertised: watch::Receiver<String>,
     docker_sockets: DockerSockets,
 ) -> anyhow::Result<Node> {
@@ -479,6 +480,8 @@ async fn open_node(
             // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
             .chain([config.run_dir.clone(), "/dev/shm".into()]),
     );
+    let mut ports = Ports::open(&statuses);
+    ports.reserve_for_agent(&network, config, listen).await;
     let warnings = watch::Sender::default();
     let running = runtime.list()?;
     let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
@@ -503,7 +506,7 @@ async fn open_node(
         metrics_listen: config.metrics_listen,
         userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
-        ports: Ports::open(&statuses),
+        ports,
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         volume_steps: watch::Sender::default(),
         writable_dirs: written.context("cannot open the list of container-writable directories")?,

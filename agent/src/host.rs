@@ -52,6 +52,7 @@ pub(crate) fn describe(
         volumes: Default::default(),
         volumes_outdated: false,
         metrics_port: 0,
+        agent_ports: Vec::new(),
         wireguard: 0,
         labels: labels.clone(),
         log_driver: log_driver.to_owned(),

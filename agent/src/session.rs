@@ -183,6 +183,7 @@ async fn run_session(
     description.volumes = volumes.borrow_and_update().clone();
     let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
     description.metrics_port = metrics.map_or(0, |address| address.port().into());
+    description.agent_ports = node.ports.of_agent().to_vec();
     description.host_routes =
         node.network.host_routes().await?.iter().map(ToString::to_string).collect();
     // Also keep the managers from allocating the node-local subnet.
@@ -332,6 +333,7 @@ fn port_conflict(conflicts: &shoal_network::PortConflict) -> PortConflict {
         protocol: protocol.into(),
         holder: conflicts.holder.clone().unwrap_or_default(),
         loopback: conflicts.loopback,
+        service_id: conflicts.service_id.clone(),
     }
 }
 

@@ -46,6 +46,7 @@ use crate::model::desired::{Desired, Network, Peer, PublishedPort};
 use crate::model::firewall::{Device, Family, FirewallModel, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
+use crate::model::port_holders::PortHolder;
 use crate::overlay::{self, Overlay};
 use crate::proxy::{self, Proxy};
 use crate::tunnel::Tunnel;
@@ -223,7 +224,7 @@ impl Engine {
                 overlay,
                 tunnel,
                 host: HostState::default(),
-                forwarded_ports: ForwardedPorts::open(config.state_dir.join("ports")),
+                forwarded_ports: ForwardedPorts::open(&config.state_dir),
                 address_owners: AddressOwners::open(config.state_dir.join("holders")),
                 history: Persisted::open(config.state_dir.join("history")),
                 next_retry: None,
@@ -349,12 +350,11 @@ impl Engine {
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
-        let (ports, acknowledgement) = proxy.apply(&reachable).await;
+        let (outcome, acknowledgement) = proxy.apply(&reachable).await;
         applied.host.idle_ports = proxy.idle_ports();
         applied.host.dns.clone_from(proxy.dns_fallback_ports());
         drop(proxy);
-        applied.host.conflicting_ports =
-            self.report_conflicts(&reachable, &ports, &applied.forwarded_ports);
+        let ports = self.record_ports(&mut applied, outcome);
         applied.host.private_addr = valid.overlay.as_ref().and_then(|overlay| {
             link::address_behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
         });
@@ -388,7 +388,6 @@ impl Engine {
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
         }
-        applied.forwarded_ports.update(&views);
         applied.desired = Some(Arc::clone(&desired));
         applied.are_routes_verified = false;
         self.report_encryption(&applied);
@@ -529,30 +528,25 @@ impl Engine {
         response.await.ok()
     }
 
-    /// Binds a task's ports before it starts, to detect conflicts early.
+    /// Keeps one of the agent's own ports from being published, whether or not it is bound. Call
+    /// this before the first [`Self::apply`].
+    pub async fn reserve_port(&self, purpose: &str, port: &PublishedPort) {
+        self.shared.proxy.lock().await.reserve(purpose, port);
+    }
+
+    /// Claims host-mode ports for the container `owner` until [`Self::release_ports`], and checks
+    /// that ingress ports can be opened.
     ///
     /// # Errors
     ///
-    /// Returns an error if a port is in use. No ports are claimed in that case.
+    /// Returns an error that names the holder if a port is in use. Earlier claims are kept.
     pub async fn claim_ports(
         &self,
         owner: &str,
+        holder: &PortHolder,
         ports: &[PublishedPort],
     ) -> Result<(), NetworkError> {
-        self.shared.proxy.lock().await.claim(owner, ports)
-    }
-
-    /// Claims additional ports for `owner`.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if a port is in use. Earlier claims are kept.
-    pub async fn claim_more(
-        &self,
-        owner: &str,
-        ports: &[PublishedPort],
-    ) -> Result<(), NetworkError> {
-        self.shared.proxy.lock().await.claim_more(owner, ports)
+        self.shared.proxy.lock().await.claim(owner, holder, ports)
     }
 
     /// Returns the host ports used by containers' masqueraded UDP flows. Publishing such a port

@@ -19,7 +19,7 @@ pub enum NetworkError {
         protocol: Protocol,
         /// Requested host address, or `None` for all addresses.
         address: Option<IpAddr>,
-        /// Name and PID of the process that uses the port, if known.
+        /// Description of the process, container or service that holds the port, if known.
         owner: Option<String>,
     },
     /// The proxy did not confirm a configuration change.

@@ -30,7 +30,9 @@ pub use model::desired::{
 };
 pub use model::encryption::{Encryption, PeerKey, PublicKey};
 pub use model::name::hardware_address;
+pub use model::port_holders::PortHolder;
 pub use model::port_range::PortSpan;
+pub use overlay::PORT as OVERLAY_PORT;
 pub use proxy::dns::DnsCounters;
 pub use proxy::run_if_proxy;
 pub use tunnel::wireguard_kind;

@@ -9,6 +9,7 @@ pub(crate) mod firewall;
 pub(crate) mod lan;
 pub(crate) mod masquerade;
 pub(crate) mod name;
+pub(crate) mod port_holders;
 pub(crate) mod port_range;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;

@@ -43,7 +43,7 @@ const VNI: u32 = 2377;
 /// The VXLAN header of every overlay packet (RFC 7348, section 5). The kernel rejects other flags.
 pub(crate) const HEADER: [u32; 2] = [0x0800_0000, VNI << 8];
 /// UDP port of the overlay. Other software on the host may use the standard VXLAN port.
-pub(crate) const PORT: u16 = 2377;
+pub const PORT: u16 = 2377;
 /// Placeholder address for the VXLAN interface. With `rp_filter` enabled, as on Ubuntu, an
 /// interface without an address drops packets from external clients.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 90, 16, 1);

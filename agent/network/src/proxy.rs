@@ -10,6 +10,7 @@ mod config;
 pub(crate) mod dns;
 pub(crate) mod fd_quota;
 mod namespace_sockets;
+mod port_claims;
 mod process;
 mod proxy_protocol;
 mod published_ports;
@@ -23,7 +24,6 @@ mod udp_socket;
 mod unbound_ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,11 +33,13 @@ use shoal_sandbox::{DNS_PROXY_ID, Profile};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
-use crate::kernel::port_owner::owner;
 use crate::model::DNS_PORT;
-use crate::model::desired::{Desired, HostPort, PortMode, Protocol, PublishedPort};
+use crate::model::desired::{Desired, HostPort};
+use crate::model::port_holders::Holdings;
 use config::{Config, DnsClient, Listeners, Role, encoded};
 pub(crate) use namespace_sockets::NamespaceSockets;
+use port_claims::Claim;
+pub(crate) use port_claims::{PortOutcome, RefusalCause};
 pub use process::run_if_proxy;
 use published_ports::Backends;
 use sockets::{ListenAddr, Socket, Sockets};
@@ -80,8 +82,12 @@ pub(crate) struct ProxyOptions {
 pub(crate) struct Proxy {
     setup: ProxyOptions,
     sockets: Sockets,
-    /// Ports reserved by each owner, kept open even while they are not in the desired state.
-    claims: BTreeMap<String, BTreeSet<ListenAddr>>,
+    /// The agent's own ports.
+    reserved: Holdings,
+    /// Host-mode ports by container ID, kept open even while they are not in the desired state.
+    claims: BTreeMap<String, Claim>,
+    /// The ingress ports that services hold on this node.
+    ingress: Holdings,
     /// Published ports in the desired state, with their backends.
     ports: BTreeMap<ListenAddr, Backends>,
     unbound: UnboundRanges,
@@ -147,7 +153,9 @@ impl Proxy {
         Ok(Self {
             setup,
             sockets: Sockets::adopt(inherited),
+            reserved: Holdings::default(),
             claims: BTreeMap::new(),
+            ingress: Holdings::default(),
             ports: BTreeMap::new(),
             unbound: UnboundRanges::default(),
             gateways: BTreeSet::new(),
@@ -162,56 +170,6 @@ impl Proxy {
         })
     }
 
-    /// Binds the ports of a task that is about to start. On failure, releases all of the owner's
-    /// claims.
-    pub(crate) fn claim(
-        &mut self,
-        owner: &str,
-        ports: &[PublishedPort],
-    ) -> Result<(), NetworkError> {
-        let claimed = self.claim_more(owner, ports);
-        if claimed.is_err() {
-            // No need to wait for ports that were only briefly open.
-            let _ = self.release(owner);
-        }
-        claimed
-    }
-
-    /// Binds additional ports for `owner`. On failure, existing claims are kept.
-    pub(crate) fn claim_more(
-        &mut self,
-        owner: &str,
-        ports: &[PublishedPort],
-    ) -> Result<(), NetworkError> {
-        let bound = ports.iter().filter(|port| port.published != 0 && port.is_bound());
-        for port in &bound.flat_map(PublishedPort::individual_ports).collect::<Vec<_>>() {
-            let opened = match self.listen(port) {
-                // The conflicting socket is ours and is closed when it leaves the desired state.
-                Err(error)
-                    if error.kind() == io::ErrorKind::AddrInUse && self.is_open_elsewhere(port) =>
-                {
-                    None
-                }
-                opened => opened.map_err(|error| bind_error(port, error))?,
-            };
-            // Ingress ports belong to the desired state, which can change them while tasks run.
-            if let Some(listen_addr) = opened.filter(|_| port.mode == PortMode::Host) {
-                self.claims.entry(owner.to_owned()).or_default().insert(listen_addr);
-            }
-        }
-        // Hand the sockets to the proxy so that clients fail fast until there are backends.
-        let _ = self.publish_config();
-        Ok(())
-    }
-
-    /// Returns whether the proxy has the same port open on some address, so that a conflict is not
-    /// with a host process.
-    fn is_open_elsewhere(&self, port: &PublishedPort) -> bool {
-        let mut open =
-            self.sockets.all().filter(|(listen_addr, _)| !self.gateways.contains(*listen_addr));
-        open.any(|(listen_addr, _)| listen_addr.is_port(port.protocol, port.published))
-    }
-
     /// Releases the ports claimed by `owner`. Ports in the desired state stay open. Returns whether
     /// any socket was closed.
     pub(crate) fn release(&mut self, owner: &str) -> (bool, Acknowledgement) {
@@ -219,22 +177,19 @@ impl Proxy {
         (self.close_unused(), self.publish_config())
     }
 
-    /// Applies the desired state and returns errors for the ports that could not be opened.
-    pub(crate) async fn apply(
-        &mut self,
-        desired: &Desired,
-    ) -> (Vec<NetworkError>, Acknowledgement) {
+    /// Applies the desired state and returns which ports their services hold.
+    pub(crate) async fn apply(&mut self, desired: &Desired) -> (PortOutcome, Acknowledgement) {
         self.is_configured = true;
         self.update_dns(desired);
-        let mut errors = self.open_ports(desired);
         self.prune_claims(desired);
-        if self.close_unused() && !errors.is_empty() {
+        let mut outcome = self.open_ports(desired);
+        if self.close_unused() && !outcome.refusals.is_empty() {
             // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
             // copy of the old socket.
             self.publish_config().received().await;
-            errors = self.open_ports(desired);
+            outcome = self.open_ports(desired);
         }
-        (errors, self.publish_config())
+        (outcome, self.publish_config())
     }
 
     /// Returns the open ports that have no backends.
@@ -247,18 +202,6 @@ impl Proxy {
             !self.gateways.contains(*listen_addr) && !has_backends(listen_addr)
         });
         idle.map(|listen_addr| listen_addr.port()).collect()
-    }
-
-    /// Drops claims of local endpoints on ports that are no longer published. Ports can change
-    /// after a task starts.
-    fn prune_claims(&mut self, desired: &Desired) {
-        let Self { claims, ports, .. } = self;
-        let endpoints = desired.services.iter().flat_map(|service| &service.endpoints);
-        for endpoint in endpoints.filter(|endpoint| endpoint.is_published_locally()) {
-            if let Some(claimed) = claims.get_mut(&endpoint.task) {
-                claimed.retain(|listen_addr| ports.contains_key(listen_addr));
-            }
-        }
     }
 
     fn update_dns(&mut self, desired: &Desired) {
@@ -321,81 +264,14 @@ impl Proxy {
         shoal_sandbox::kill_all(&self.setup.dir).await;
     }
 
-    fn open_ports(&mut self, desired: &Desired) -> Vec<NetworkError> {
-        self.ports.clear();
-        let mut errors = Vec::new();
-        let own_ports = desired.host_ports();
-        self.unbound.retain(desired);
-        for service in &desired.services {
-            for port in service.ports.iter().filter(|port| port.published != 0) {
-                let addresses = service.targets(port);
-                if port.mode == PortMode::Host && addresses.is_empty() {
-                    continue;
-                }
-                let shadowed: Vec<_> = port.shadowed(&own_ports).collect();
-                for ports in &shadowed {
-                    let first = port.slice(ports.first.max(port.published).into());
-                    errors.push(port_in_use(&first, desired.local_publisher(&first)));
-                }
-                if !port.is_bound() {
-                    let used = self.unbound.ports_in_use(port).iter();
-                    let used = used.filter(|used| !shadowed.iter().any(|one| one.contains(**used)));
-                    errors.extend(used.map(|used| {
-                        port_in_use(&port.slice((*used).into()), owner(port.protocol, *used))
-                    }));
-                    continue;
-                }
-                let parts = port.host_range().without(shadowed.into_iter());
-                for number in parts.into_iter().flat_map(|part| part.ports()) {
-                    let port = &port.slice(number.into());
-                    let sockets =
-                        addresses.iter().map(|(_, address)| (*address, port.target).into());
-                    let backends = Backends {
-                        endpoints: sockets.collect(),
-                        sticky: service.sticky,
-                        proxy_protocol: port.proxy_protocol,
-                    };
-                    match self.listen(port) {
-                        Ok(Some(listen_addr)) => drop(self.ports.insert(listen_addr, backends)),
-                        Ok(None) => {}
-                        Err(error) => errors.push(bind_error(port, error)),
-                    }
-                }
-            }
-        }
-        let here = desired.containers.iter().flat_map(|container| &container.attachments);
-        let here: BTreeSet<IpAddr> = here.map(|attachment| attachment.address.into()).collect();
-        let mut targets = self.ports.values().flat_map(|backends| &backends.endpoints);
-        self.has_remote_backends = targets.any(|one| !here.contains(&one.ip()));
-        errors
-    }
-
-    /// Opens the socket for a published port. Returns `None` if the proxy does not serve it on this
-    /// node.
-    fn listen(&mut self, port: &PublishedPort) -> io::Result<Option<ListenAddr>> {
-        // SCTP is forwarded only by firewall rules.
-        if port.protocol == Protocol::Sctp {
-            return Ok(None);
-        }
-        match self.sockets.listen(port.protocol, port.host_ip, port.published) {
-            // An ingress port with a host IP is opened only on the node that has that address.
-            Err(error)
-                if error.kind() == io::ErrorKind::AddrNotAvailable
-                    && port.mode == PortMode::Ingress =>
-            {
-                Ok(None)
-            }
-            opened => opened.map(Some),
-        }
-    }
-
     /// Closes unused sockets and returns whether there were any.
     fn close_unused(&mut self) -> bool {
         let Self { sockets, claims, ports, gateways, is_configured, .. } = self;
+        let claimed: BTreeSet<&ListenAddr> = claims.values().flat_map(Claim::sockets).collect();
         let is_used = |listen_addr: &ListenAddr| {
             ports.contains_key(listen_addr)
                 || gateways.contains(listen_addr)
-                || claims.values().any(|claimed| claimed.contains(listen_addr))
+                || claimed.contains(listen_addr)
         };
         *is_configured && sockets.retain(is_used)
     }
@@ -437,18 +313,4 @@ impl Proxy {
         }
         Acknowledgement { number: self.config.borrow().generation, done: self.done.clone() }
     }
-}
-
-/// Converts a bind error. For a conflict, scans all processes to identify the port's owner.
-fn bind_error(port: &PublishedPort, source: io::Error) -> NetworkError {
-    let PublishedPort { protocol, published, host_ip, .. } = *port;
-    match source.kind() {
-        io::ErrorKind::AddrInUse => port_in_use(port, owner(protocol, published)),
-        _ => NetworkError::Port { port: published, protocol, address: host_ip, source },
-    }
-}
-
-fn port_in_use(port: &PublishedPort, owner: Option<String>) -> NetworkError {
-    let PublishedPort { protocol, published, host_ip, .. } = *port;
-    NetworkError::PortInUse { port: published, protocol, address: host_ip, owner }
 }

@@ -52,7 +52,7 @@ pub(crate) use log_shipper::{LogShipper, LogSource};
 pub(crate) use manual_restarts::Restarts;
 pub(crate) use network::{LocalNetwork, NodeNetwork};
 pub(crate) use peer_addresses::PeerAddresses;
-pub(crate) use ports::{PortError, Ports, Publisher, port};
+pub(crate) use ports::{PortError, Ports, Publisher, host_port, port};
 pub(crate) use secrets_configs::Payloads;
 pub(crate) use state_files::StateFiles;
 pub(crate) use status_reports::{Reports, shorten};

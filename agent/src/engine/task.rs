@@ -96,8 +96,6 @@ pub(crate) struct Tasks {
 struct Worker {
     task: Task,
     desired: watch::Sender<TaskState>,
-    /// Notifies the worker that a service has published one of its automatically allocated ports.
-    port_conflict: watch::Sender<Option<String>>,
     handle: JoinHandle<()>,
 }
 
@@ -199,11 +197,6 @@ impl Tasks {
             match self.workers.get(id) {
                 Some(worker) => {
                     worker.desired.send_replace(storage_reuse::desired(task));
-                    if let Some(by) =
-                        self.assigned.port_conflict(&own, task, &self.node.ports.get(id))
-                    {
-                        worker.port_conflict.send_replace(Some(by));
-                    }
                 }
                 None => {
                     let worker = start(self.node.clone(), task.clone(), &self.assigned);
@@ -310,10 +303,12 @@ impl Tasks {
     }
 }
 
-fn start(node: Node, task: Task, assigned: &Assigned) -> Worker {
+fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
+    let fixed = assigned.fixed_host_ports(&task);
+    task.ports.retain(|port| !port.is_fixed_host_port());
+    task.ports.extend(fixed);
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
-    let (port_conflict, lost) = watch::channel(None);
     let networks = assigned.networks().clone();
-    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted, lost));
-    Worker { task, desired, port_conflict, handle }
+    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted));
+    Worker { task, desired, handle }
 }

@@ -3,9 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::v1::{
-    ListNodesRequest, ListTasksRequest, Node, PortConflict, PortSpec, PublishMode, Task, TaskState,
-};
+use shoal_proto::v1::{ListNodesRequest, ListTasksRequest, Node, PortConflict, Task, TaskState};
 
 use crate::client::Client;
 use crate::ui::output;
@@ -31,52 +29,23 @@ fn conflicts_on(node: &Node) -> &[PortConflict] {
 
 /// Returns one message per conflicting port and node.
 pub(crate) fn messages(tasks: &[Task], nodes: &[Node]) -> Vec<String> {
-    let mut published: BTreeMap<&str, Vec<&PortSpec>> = BTreeMap::new();
-    for task in tasks.iter().filter(|task| task.desired_state() <= TaskState::Running) {
-        let open = task.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
-        published.entry(&task.service_name).or_default().extend(open);
-    }
+    let live = tasks.iter().filter(|task| task.desired_state() <= TaskState::Running);
+    let services: BTreeMap<&str, &Task> = live.map(|task| (&*task.service_name, task)).collect();
     let mut lines = BTreeSet::new();
-    for (service, ports) in published {
+    for (service, task) in services {
         for node in nodes {
-            let is_published = |conflict: &&PortConflict| {
-                ports.iter().any(|port| {
-                    port.protocol == conflict.protocol
-                        && port.published_ports().contains(&conflict.port)
-                })
-            };
             let name = node.spec.as_ref().map_or("", |spec| &spec.name);
-            lines.extend(
-                conflicts_on(node)
-                    .iter()
-                    .filter(is_published)
-                    .map(|conflict| line(service, name, conflict)),
-            );
+            let own = conflicts_on(node).iter();
+            let own = own.filter(|conflict| conflict.affects(&task.service_id, &task.ports));
+            lines.extend(own.map(|conflict| conflict.describe(service, name)));
         }
     }
     lines.into_iter().collect()
 }
 
-/// Describes what holds a port on a node, which clients are affected, and the remedy.
-fn line(service: &str, node: &str, conflict: &PortConflict) -> String {
-    let holder = match conflict.holder.as_str() {
-        "" => "another process",
-        holder => holder,
-    };
-    let (port, protocol) = (conflict.port, conflict.protocol());
-    let summary =
-        format!("port {port}/{protocol} is in use by {holder} and does not reach {service}");
-    match conflict.loopback {
-        true => {
-            format!("for local clients on node {node}, {summary}; remote clients are not affected")
-        }
-        false => format!("on node {node}, {summary}; free the port there, or publish another port"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{NodeSpec, NodeStatus};
+    use shoal_proto::v1::{NodeSpec, NodeStatus, PortSpec};
 
     use super::*;
 

@@ -32,6 +32,7 @@ pub(crate) use address::requested_address;
 use error::AllocationError;
 #[cfg(test)]
 pub(crate) use port::publish;
+pub(crate) use port::find_agent_port;
 pub use port::{PortInUse, find_port_conflict};
 pub(crate) use subnet::SubnetAllocation;
 
@@ -95,6 +96,10 @@ impl Allocator {
                 continue;
             };
             if !self.allocate_service(&mut view, service, &mut allocated, context, changes) {
+                self.pending.insert(id);
+            }
+            for task in port::corrected_tasks(store, service) {
+                changes.update(context, task);
                 self.pending.insert(id);
             }
         }
@@ -196,7 +201,8 @@ impl Allocator {
         }
         let mut task = (**task).clone();
         task.networks = networks;
-        task.ports = view.service(task.service).map(|s| port::publish(view, s)).unwrap_or_default();
+        let service = view.service(task.service);
+        task.ports = service.map(|one| port::for_task(view, one, &task)).unwrap_or_default();
         task.status.set_state(TaskState::Pending);
         task.status.since = Some(context.stamp());
         view.avoid_owned_ports(task.service, &mut task.ports);

@@ -9,7 +9,7 @@ use shoal_proto::StackId;
 use shoal_proto::spec::route::{RouteError, check_host};
 use shoal_proto::v1::{
     AcmeSettings, IngressSettings, IngressState, PortProtocol, PortSpec, PublishMode, RouteStatus,
-    RouteTls, SharedHost,
+    RouteTls, ServiceSpec, SharedHost,
 };
 
 use crate::clock_random::Context;
@@ -156,6 +156,16 @@ pub(crate) fn port_conflict<'a>(
         };
         let holder = store.port_holders(&spec).next()?;
         Some((port, &**holder))
+    })
+}
+
+/// Returns a port that routes would need and that `service` would publish, if it had `spec`.
+pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec) -> Option<u16> {
+    let has_routes =
+        !spec.routes.is_empty() || store.routed_services().any(|one| one.id != service.id);
+    settings(store).ports().into_iter().filter(|_| has_routes).find(|port| {
+        let own = PortSpec { published_port: (*port).into(), ..PortSpec::default() };
+        spec.ports.iter().any(|port| port.overlaps(&own))
     })
 }
 

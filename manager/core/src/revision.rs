@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    Health, JobStatus, PortSpec, ServiceSpec, TaskState, UpdateState, UpdateStatus,
+    Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
 };
 use shoal_proto::{ServiceId, StackId};
 
@@ -139,8 +139,8 @@ pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.message.clear();
 }
 
-/// Applies a new spec to a service. Only changes to the name, the task spec or node-assigned ports
-/// replace tasks; service labels and other ports do not. A task spec that matches a retained
+/// Applies a new spec to a service. Only changes to the name, the task spec or host-mode ports
+/// replace tasks; service labels and ingress ports do not. A task spec that matches a retained
 /// revision reuses its spec version, so matching tasks keep running.
 #[must_use]
 pub fn with_spec(
@@ -199,7 +199,11 @@ fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
     if has_same_tasks(spec, &old.spec) {
         return old.spec_version;
     }
-    let known = store.revisions(old.id).rfind(|revision| has_same_tasks(spec, &revision.spec));
+    // Release 0.1 changed host-mode ports within a spec version, so only the latest revision of a
+    // version describes its tasks.
+    let mut seen = BTreeSet::new();
+    let mut latest = store.revisions(old.id).rev().filter(|one| seen.insert(one.spec_version));
+    let known = latest.find(|revision| has_same_tasks(spec, &revision.spec));
     known.map_or(old.last_spec_version + 1, |revision| revision.spec_version)
 }
 
@@ -208,11 +212,20 @@ fn version_of(store: &Store, old: &Service, spec: &ServiceSpec) -> u64 {
 fn has_same_tasks(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     one.name == other.name
         && one.task == other.task
-        && node_assigned_ports(one).eq(node_assigned_ports(other))
+        && host_ports(&one.ports) == host_ports(&other.ports)
 }
 
-fn node_assigned_ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortSpec> {
-    spec.ports.iter().filter(|port| port.is_node_assigned())
+/// Returns the host-mode mappings in a form that ignores their order, names and spelling.
+fn host_ports(ports: &[PortSpec]) -> Vec<impl Ord> {
+    let mapping = |port: &PortSpec| {
+        let host = (port.address(), port.published_port, port.published_from, port.published_to);
+        let target = (port.target_port, *port.target_ports().end(), port.proxy_protocol);
+        (port.protocol, host, port.extra_ports, target)
+    };
+    let ports = ports.iter().filter(|port| port.mode() == PublishMode::Host);
+    let mut mappings: Vec<_> = ports.map(mapping).collect();
+    mappings.sort();
+    mappings
 }
 
 fn without_replicas(spec: &ServiceSpec) -> ServiceSpec {

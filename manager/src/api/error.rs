@@ -80,6 +80,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ServiceRemoving { .. }
         | DeployError::Route { .. }
         | DeployError::IngressPort { .. }
+        | DeployError::AgentPort { .. }
         | DeployError::HiddenFiles { .. }
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }

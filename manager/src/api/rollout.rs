@@ -23,6 +23,11 @@ use crate::raft::{Commit, Raft};
 const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Fallback polling interval, because a manager without a leader receives no commits.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Time allowed for the nodes to report a conflict for a new ingress port.
+const PORT_REPORT_DELAY: Duration = Duration::from_secs(3);
+/// How long a port conflict must last to fail a rollout. A report can be outdated for up to 10
+/// seconds, until the node retries the port.
+const PORT_CONFLICT_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum monitor period.
 const MAX_MONITOR: Duration = Duration::from_secs(86_400);
 
@@ -41,11 +46,12 @@ fn awaited(service: AwaitedService) -> Result<RolloutTarget, Status> {
     })
 }
 
-/// Evaluates the combined rollout status of all services.
-fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> RolloutStatus {
+/// Evaluates the combined rollout status of all services, and whether it waits only for ports.
+fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> (RolloutStatus, bool) {
     let now = SystemTime::now();
     let mut status = RolloutStatus::default();
     let (mut failures, mut missing, mut all_converged) = (Vec::new(), Vec::new(), true);
+    let mut others_converged = true;
     for service in awaited {
         let (outcome, progress) = rollout::evaluate(store, service, now);
         status.services.extend(progress.map(|progress| ServiceProgress {
@@ -56,11 +62,14 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> RolloutStatus {
             activity: progress.activity,
             warnings: rollout::warnings(store, service),
         }));
-        all_converged &= outcome == RolloutOutcome::Converged;
+        let conflicts = rollout::port_conflicts(store, service);
+        let is_converged = outcome == RolloutOutcome::Converged;
+        all_converged &= is_converged && conflicts.is_empty();
+        others_converged &= is_converged || !conflicts.is_empty();
         match outcome {
-            RolloutOutcome::Converged => {}
-            RolloutOutcome::InProgress(reasons) => missing.extend(reasons),
             RolloutOutcome::Failed(reasons) => failures.extend(reasons),
+            RolloutOutcome::InProgress(reasons) if conflicts.is_empty() => missing.extend(reasons),
+            RolloutOutcome::InProgress(_) | RolloutOutcome::Converged => missing.extend(conflicts),
         }
     }
     let (state, reasons) = match (failures.is_empty(), all_converged) {
@@ -70,7 +79,7 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> RolloutStatus {
     };
     status.set_state(state);
     status.reasons = reasons;
-    status
+    (status, state == RolloutState::InProgress && others_converged)
 }
 
 /// Returns how long all current tasks have been running. Returns the maximum if nothing is running,
@@ -97,14 +106,22 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             _ => false,
         })
     };
+    let is_new = |one| rollout::has_new_ingress_port(&raft.store(), one, SystemTime::now());
+    let delay = if awaited.iter().any(is_new) { PORT_REPORT_DELAY } else { Duration::ZERO };
+    let reported_at = Instant::now() + delay;
     Ok(Box::pin(async_stream::try_stream! {
         let mut last_sent = None;
+        let mut conflict_since: Option<Instant> = None;
         let mut done_since: Option<Instant> = None;
         loop {
             let (store, mut commits) = raft.commits();
-            let mut status = evaluate(&store, &awaited);
+            let (mut status, waits_for_ports) = evaluate(&store, &awaited);
             let uptime = running_for(&store, &awaited);
             drop(store);
+            conflict_since = waits_for_ports.then(|| conflict_since.unwrap_or_else(Instant::now));
+            if conflict_since.is_some_and(|since| since.elapsed() >= PORT_CONFLICT_TIMEOUT) {
+                status.set_state(RolloutState::Failed);
+            }
             if status.state() == RolloutState::Done {
                 // Time that the tasks have already been running counts toward the monitor period.
                 let begun = || {
@@ -112,7 +129,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
                     now.checked_sub(uptime.min(monitor)).unwrap_or(now)
                 };
                 let since = *done_since.get_or_insert_with(begun);
-                if since.elapsed() < monitor {
+                if since.elapsed() < monitor || Instant::now() < reported_at {
                     status.set_state(RolloutState::InProgress);
                 }
             } else {
@@ -130,7 +147,7 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             if is_over {
                 return;
             }
-            let stable = done_since.map(|since| since + monitor);
+            let stable = done_since.map(|since| reported_at.max(since + monitor));
             let changed = async {
                 loop {
                     match commits.recv().await {

@@ -1295,6 +1295,9 @@ pub struct NodeDescription {
     /// The WireGuard implementation that was available when the node connected.
     #[prost(enumeration = "WireguardKind", tag = "16")]
     pub wireguard: i32,
+    /// The agent's own ports, which cannot be published on this node. Each name states the purpose.
+    #[prost(message, repeated, tag = "17")]
+    pub agent_ports: ::prost::alloc::vec::Vec<PortSpec>,
 }
 impl ::prost::Name for NodeDescription {
     const NAME: &'static str = "NodeDescription";
@@ -1434,13 +1437,16 @@ pub struct PortConflict {
     pub port: u32,
     #[prost(enumeration = "PortProtocol", tag = "2")]
     pub protocol: i32,
-    /// Process using the port, such as "nginx (pid 4711, nginx.service) at 0.0.0.0:80". Empty if
-    /// unknown.
+    /// Holder of the port, such as "nginx (pid 4711, nginx.service) at 0.0.0.0:80" or "container db".
+    /// Empty if unknown.
     #[prost(string, tag = "3")]
     pub holder: ::prost::alloc::string::String,
     /// Whether the conflict is only on loopback, so that external clients still reach the service.
     #[prost(bool, tag = "4")]
     pub loopback: bool,
+    /// The service that does not get the port. Empty from nodes before protocol version 10.
+    #[prost(string, tag = "5")]
+    pub service_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for PortConflict {
     const NAME: &'static str = "PortConflict";
@@ -3857,6 +3863,10 @@ pub struct ServiceFrontend {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The host-mode ports in `ports` apply only to tasks of this spec version. Other tasks keep their
+    /// own. 0 from managers before protocol version 10, where the ports apply to all tasks.
+    #[prost(uint64, tag = "13")]
+    pub spec_version: u64,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";

@@ -2,16 +2,48 @@
 
 mod range;
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::v1::{PortSpec, PublishMode, TaskStatus};
+use crate::v1::{PortConflict, PortSpec, PublishMode, TaskStatus};
 
 pub use range::{coalesce, format_range};
 
 /// Default range from which the managers allocate published ports.
 const DYNAMIC_PORT_RANGE: RangeInclusive<u32> = 30_000..=32_767;
 
+/// Returns whether two host addresses compete for a port: they are equal, or one is a wildcard.
+/// `None` means all addresses. A wildcard also covers the other address family, because clients
+/// that connect by name may use either.
+#[must_use]
+pub fn addresses_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+    let specific = |address: Option<IpAddr>| address.filter(|ip| !ip.is_unspecified());
+    specific(one).zip(specific(other)).is_none_or(|(one, other)| one == other)
+}
+
+/// Rewrites the valid host addresses of `ports` in their canonical form.
+pub fn canonicalize(ports: &mut [PortSpec]) {
+    for port in ports {
+        if let Some(address) = port.address() {
+            port.host_ip = address.to_string();
+        }
+    }
+}
+
 impl PortSpec {
+    /// Returns the host address, or `None` for all addresses. An IPv4-mapped address is returned as
+    /// IPv4. Compare this instead of `host_ip`, which earlier releases stored in any spelling.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        self.host_ip.parse().ok().map(|ip: IpAddr| ip.to_canonical())
+    }
+
+    /// Returns whether this is a host-mode port with an explicit number.
+    #[must_use]
+    pub fn is_fixed_host_port(&self) -> bool {
+        self.mode() == PublishMode::Host && self.published_port != 0
+    }
+
     /// Returns the port numbers that the managers may allocate for this spec.
     #[must_use]
     pub fn candidates(&self) -> RangeInclusive<u32> {
@@ -60,20 +92,52 @@ impl PortSpec {
     /// and their addresses are equal or one is a wildcard.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
-        let is_open_on_all = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
-        self.shares_number(other)
-            && (self.host_ip == other.host_ip
-                || is_open_on_all(&self.host_ip)
-                || is_open_on_all(&other.host_ip))
+        self.shares_number(other) && addresses_overlap(self.address(), other.address())
+    }
+}
+
+impl PortConflict {
+    /// Returns whether the conflict keeps a port from the service with the ID `service_id`. `ports`
+    /// identify the service in reports that have no ID.
+    #[must_use]
+    pub fn affects(&self, service_id: &str, ports: &[PortSpec]) -> bool {
+        match self.service_id.as_str() {
+            "" => ports.iter().any(|port| port.mode() == PublishMode::Ingress && self.is_for(port)),
+            id => id == service_id,
+        }
+    }
+
+    /// Returns whether `port` includes the conflicting port.
+    #[must_use]
+    pub fn is_for(&self, port: &PortSpec) -> bool {
+        port.protocol == self.protocol && port.published_ports().contains(&self.port)
+    }
+
+    /// Describes the holder of the port on `node`, the affected clients and the remedy.
+    #[must_use]
+    pub fn describe(&self, service: &str, node: &str) -> String {
+        let holder = match self.holder.as_str() {
+            "" => "another process",
+            holder => holder,
+        };
+        let (port, protocol) = (self.port, self.protocol());
+        let summary =
+            format!("port {port}/{protocol} is in use by {holder} and does not reach {service}");
+        match self.loopback {
+            true => format!(
+                "for local clients on node {node}, {summary}; remote clients are not affected"
+            ),
+            false => {
+                format!("on node {node}, {summary}; free the port there, or publish another port")
+            }
+        }
     }
 }
 
 impl TaskStatus {
     /// Returns the task's host-mode ports, including those that its node assigned dynamically.
     pub fn host_ports<'a>(&'a self, ports: &'a [PortSpec]) -> impl Iterator<Item = &'a PortSpec> {
-        let has_number = |port: &&PortSpec| port.published_port != 0;
-        let own = ports.iter().filter(|port| port.mode() == PublishMode::Host);
-        own.filter(has_number).chain(&self.ports)
+        ports.iter().filter(|port| port.is_fixed_host_port()).chain(&self.ports)
     }
 }
 
@@ -95,6 +159,12 @@ mod tests {
             (port(80, "::"), port(80, "127.0.0.1"), true),
             (port(80, "10.0.0.1"), port(80, "10.0.0.1"), true),
             (port(80, "10.0.0.1"), port(80, "10.0.0.2"), false),
+            (port(80, "0::0"), port(80, "10.0.0.1"), true),
+            (port(80, "::ffff:0.0.0.0"), port(80, "10.0.0.1"), true),
+            (port(80, "::ffff:10.0.0.1"), port(80, "10.0.0.1"), true),
+            (port(80, "::FFFF:a00:1"), port(80, "10.0.0.1"), true),
+            (port(80, "2001:DB8:0::1"), port(80, "2001:db8::1"), true),
+            (port(80, "0.0.0.0"), port(80, "::1"), true),
             (port(80, ""), port(81, ""), false),
             (port(80, ""), udp, false),
         ] {
@@ -104,6 +174,13 @@ mod tests {
                 "{one:?}, {other:?}"
             );
         }
+    }
+
+    #[test]
+    fn canonical_form_keeps_wildcards_distinct() {
+        let mut ports = ["", "0.0.0.0", "0::0", "::ffff:10.0.0.1", "x"].map(|ip| port(80, ip));
+        canonicalize(&mut ports);
+        assert_eq!(ports.map(|port| port.host_ip), ["", "0.0.0.0", "::", "10.0.0.1", "x"]);
     }
 
     #[test]

@@ -392,7 +392,7 @@ fn service_cannot_take_port_of_standalone_container() {
     agent.must(&[&create[..], &serve("service")].concat());
     let tasks = || agent.must(&["service", "ps", "web", "--no-trunc"]);
     until("the task is rejected", tasks, |text| {
-        text.contains("port 8080/tcp is already published by")
+        text.contains("port 8080/tcp is already in use on this node by container own")
     });
     // The container keeps the port across a restart.
     agent.must(&["restart", "-t", "0", "own"]);

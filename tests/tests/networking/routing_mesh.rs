@@ -497,7 +497,7 @@ fn service_reports_port_conflict_on_another_node() {
     let create =
         ["service", "create", "--name", "web", "-p", "8080:80", "--stop-grace-period", "0s"];
     let placement = ["--constraint", "node.hostname==m1", "busybox", "httpd", "-f", "-p", "80"];
-    let created = agent.expect_exit(0, &[&create[..], &placement].concat());
+    let created = agent.expect_exit(1, &[&create[..], &placement].concat());
     // The search for the process's name has a time budget, which a busy host can exceed.
     let line_text = "on node w1, port 8080/tcp is in use by ";
     assert!(created.stderr.contains(line_text), "{created:#?}");

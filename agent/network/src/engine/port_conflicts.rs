@@ -1,22 +1,23 @@
-//! Conflicts between published ports and other processes on the node.
+//! Reports published ports that their services do not hold, and keeps the firewall from forwarding
+//! them.
 //!
-//! A process that bound the port first keeps it for all clients, and the conflict is reported on
-//! the service. A process that binds it later, or only on loopback, gets no remote traffic.
+//! There are two exceptions, in which only clients on the node itself miss the service: the other
+//! party listens only on loopback, or a host process bound the port after it was forwarded.
 //! Otherwise any local user could hijack a port during an agent restart.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 
-use super::Engine;
+use super::{Applied, Engine};
 use crate::error::NetworkError;
 use crate::kernel::port_owner;
-use crate::model::desired::{Desired, HostPort, HostPorts, Protocol};
-use crate::model::firewall::{FirewallModel, Frontend};
+use crate::model::desired::{HostPorts, Protocol, PublishedPort};
+use crate::model::port_holders::PortHolder;
 use crate::model::port_range::PortRange;
+use crate::proxy::{PortOutcome, RefusalCause};
 
 /// A published port that is unavailable to some or all clients because it is already in use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct PortConflict {
     pub holder: Option<String>,
     /// Whether the conflict affects only clients on the node itself.
     pub loopback: bool,
+    /// ID of the service that does not get the port.
+    pub service_id: String,
 }
 
 /// Ports that the firewall rules forward. Persisted because the rules outlive the agent.
@@ -38,21 +41,25 @@ pub(super) struct ForwardedPorts {
 }
 
 impl ForwardedPorts {
-    pub(super) fn open(file: PathBuf) -> Self {
-        let ports = parse(&fs::read_to_string(&file).unwrap_or_default());
+    pub(super) fn open(dir: &Path) -> Self {
+        let file = dir.join("held-ports");
+        let ports = fs::read_to_string(&file).map(|text| parse(&text)).unwrap_or_else(|_| {
+            // Release 0.1 also listed single ports that it had taken from host processes.
+            let mut ports = parse(&fs::read_to_string(dir.join("ports")).unwrap_or_default());
+            ports.retain(|(_, range, _)| !range.is_single());
+            ports
+        });
         Self { file, ports }
     }
 
-    pub(super) fn update(&mut self, views: &[FirewallModel]) {
-        let fronts = views.iter().flat_map(|view| &view.balancers).map(|one| one.frontend);
-        let ports: BTreeSet<HostPorts> = fronts
-            .filter_map(|front| match front {
-                Frontend::Port { address, protocol, published, .. } => {
-                    Some((protocol, published, address))
-                }
-                Frontend::Vip(_) => None,
-            })
-            .collect();
+    /// Returns whether a single port is forwarded on exactly its addresses.
+    fn contains(&self, port: &PublishedPort) -> bool {
+        self.ports.iter().any(|(protocol, ports, address)| {
+            (*protocol, *address) == (port.protocol, port.host_ip) && ports.contains(port.published)
+        })
+    }
+
+    fn update(&mut self, ports: BTreeSet<HostPorts>) {
         if ports == self.ports {
             return;
         }
@@ -93,47 +100,69 @@ impl Engine {
         self.shared.port_conflicts.subscribe()
     }
 
-    /// Publishes the port conflicts in `errors`. Returns the ports that the firewall must not
-    /// forward because another process owns them.
-    pub(super) fn report_conflicts(
+    /// Records which ports the firewall may forward, and publishes the conflicts. Returns the
+    /// errors for the ports that could not be opened.
+    pub(super) fn record_ports(
         &self,
-        desired: &Desired,
-        errors: &[NetworkError],
-        forwarded: &ForwardedPorts,
-    ) -> BTreeSet<HostPort> {
-        let mut own = desired.host_ports();
-        // Unbound ranges were never claimed, so a host process may own any of their ports.
-        let ports = desired.services.iter().flat_map(|service| &service.ports);
-        for port in ports.filter(|port| !port.is_bound()) {
-            own.remove(&port.host_ports());
-        }
-        let (mut excluded, mut conflicts) = (BTreeSet::new(), Vec::new());
-        for error in errors {
-            let NetworkError::PortInUse { port, protocol, address, owner } = error else {
-                continue;
-            };
-            let (port, protocol) = (*port, *protocol);
-            let at = address.filter(|address: &IpAddr| !address.is_unspecified());
-            // If another container has the port, the rules must keep forwarding to that container.
-            let covers = |(of, ports, _): &HostPorts| *of == protocol && ports.contains(port);
-            let is_own = own.iter().any(covers);
-            let loopback = !is_own
-                && (forwarded.ports.iter().any(|one| covers(one) && one.2 == at)
-                    || port_owner::is_loopback_only(protocol, port));
-            if !is_own && !loopback {
-                excluded.insert((protocol, port, at));
+        applied: &mut Applied,
+        outcome: PortOutcome,
+    ) -> Vec<NetworkError> {
+        let PortOutcome { mut forwarded, refusals } = outcome;
+        let (mut errors, mut conflicts) = (Vec::new(), Vec::new());
+        applied.host.unheld_ports.clear();
+        for refusal in refusals {
+            let port = refusal.port.slice(refusal.part);
+            let loopback = affects_only_loopback(&port, &refusal.cause, &applied.forwarded_ports);
+            if loopback {
+                forwarded.insert(port.host_ports());
+            } else {
+                let unheld = applied.host.unheld_ports.entry(refusal.service.clone()).or_default();
+                unheld.push((refusal.port.clone(), refusal.part));
             }
-            conflicts.push(PortConflict { port, protocol, holder: owner.clone(), loopback });
+            let requester = refusal.requester.clone();
+            let error = refusal.into_error();
+            if let Some(NetworkError::PortInUse { port, protocol, owner, .. }) = &error
+                && let PortHolder::Service { id: service_id, .. } = requester
+            {
+                let (port, protocol, holder) = (*port, *protocol, owner.clone());
+                conflicts.push(PortConflict { port, protocol, holder, loopback, service_id });
+            }
+            errors.extend(error);
         }
+        applied.forwarded_ports.update(forwarded);
         self.shared
             .port_conflicts
             .send_if_modified(|known| std::mem::replace(known, conflicts.clone()) != conflicts);
-        excluded
+        errors
+    }
+}
+
+/// Returns whether the firewall forwards remote clients although the service cannot bind `port`.
+fn affects_only_loopback(
+    port: &PublishedPort,
+    cause: &RefusalCause,
+    before: &ForwardedPorts,
+) -> bool {
+    if port.requires_proxy() || !port.host_range().is_single() {
+        return false;
+    }
+    let is_free_elsewhere =
+        || port.bind_ip().is_none() && port_owner::is_loopback_only(port.protocol, port.published);
+    match cause {
+        RefusalCause::Unneeded => false,
+        RefusalCause::Held(held) => {
+            !matches!(held.holder, PortHolder::Agent(_))
+                && held.port.is_on_loopback()
+                && is_free_elsewhere()
+        }
+        RefusalCause::Bind(_) => before.contains(port) || is_free_elsewhere(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     #[test]

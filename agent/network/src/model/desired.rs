@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::net::lan::Lan;
 
+use crate::model::port_holders::PortHolder;
 use crate::model::port_range::{PortRange, PortSpan};
 
 /// Cluster-wide ID of a network.
@@ -150,6 +151,8 @@ pub struct Service {
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Published ports.
     pub ports: Vec<PublishedPort>,
+    /// Holder of `ports` if this entry stands for one task or a standalone container.
+    pub port_holder: Option<PortHolder>,
     /// Healthy, running tasks.
     pub endpoints: Vec<Endpoint>,
     /// Tasks that are starting, unhealthy or stopping. Their own names resolve, and they stand in
@@ -267,7 +270,7 @@ pub(crate) type HostPorts = (Protocol, PortRange, Option<IpAddr>);
 impl PublishedPort {
     /// Returns the protocol, ports and host address that this mapping occupies.
     pub(crate) fn host_ports(&self) -> HostPorts {
-        (self.protocol, self.host_range(), self.bind_ip())
+        (self.protocol, self.host_range(), self.host_ip)
     }
 
     pub(crate) fn bind_ip(&self) -> Option<IpAddr> {
@@ -277,21 +280,11 @@ impl PublishedPort {
     /// Returns whether only the userspace proxy can serve the port, because it is on a loopback
     /// address or uses the PROXY protocol.
     pub(crate) fn requires_proxy(&self) -> bool {
-        self.proxy_protocol || self.host_ip.is_some_and(|ip| ip.is_loopback())
+        self.proxy_protocol || self.is_on_loopback()
     }
 
-    /// Returns the host-mode ports in `own` that shadow some of these ports, because they take
-    /// precedence over ingress ports. A host-mode port on a specific address leaves the other
-    /// addresses available.
-    pub(crate) fn shadowed(&self, own: &BTreeSet<HostPorts>) -> impl Iterator<Item = PortRange> {
-        let own = (self.mode == PortMode::Ingress).then_some(own).into_iter().flatten();
-        own.filter(|own| self.is_shadowed_by(**own)).map(|(_, ports, _)| *ports)
-    }
-
-    fn is_shadowed_by(&self, (protocol, ports, at): HostPorts) -> bool {
-        protocol == self.protocol
-            && ports.overlaps(self.host_range())
-            && (at.is_none() || at == self.bind_ip())
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        self.host_ip.is_some_and(|ip| ip.is_loopback())
     }
 }
 
@@ -324,18 +317,6 @@ pub struct Container {
 }
 
 impl Desired {
-    /// Returns the host-mode ports of local containers. They take precedence over ingress ports,
-    /// which may have been allocated without knowledge of them.
-    pub(crate) fn host_ports(&self) -> BTreeSet<HostPorts> {
-        let here = self
-            .services
-            .iter()
-            .filter(|one| one.endpoints.iter().any(Endpoint::is_published_locally));
-        let ports = here.flat_map(|service| &service.ports);
-        let own = ports.filter(|port| port.mode == PortMode::Host && port.published != 0);
-        own.map(PublishedPort::host_ports).collect()
-    }
-
     /// Returns every IPv4 and IPv6 address of the local containers, as (container, paired IPv4
     /// address, address).
     pub(crate) fn local_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
@@ -350,22 +331,6 @@ impl Desired {
             }
         }
         all
-    }
-
-    /// Describes the local container whose host-mode port shadows `port`, if any.
-    pub(crate) fn local_publisher(&self, port: &PublishedPort) -> Option<String> {
-        let has = |own: &PublishedPort| {
-            own.mode == PortMode::Host && port.is_shadowed_by(own.host_ports())
-        };
-        let mut here = self.services.iter().filter(|one| one.ports.iter().any(has));
-        here.find_map(|service| {
-            let endpoint = service.endpoints.iter().find(|endpoint| endpoint.local)?;
-            // A standalone container is represented as a service with the same ID.
-            Some(match endpoint.task == service.id {
-                true => format!("container {}", service.name),
-                false => format!("a task of service {}", service.name),
-            })
-        })
     }
 
     /// Returns a copy without IPv6 subnets, for IPv4-only hosts.
@@ -440,6 +405,12 @@ impl Desired {
 }
 
 impl Service {
+    /// Returns the holder of the service's ports.
+    pub(crate) fn holder(&self) -> PortHolder {
+        let own = || PortHolder::Service { id: self.id.clone(), name: self.name.clone() };
+        self.port_holder.clone().unwrap_or_else(own)
+    }
+
     /// Returns the name of the service's stack, if any. Services in that stack can resolve it by
     /// its short name.
     pub(crate) fn stack(&self) -> Option<&str> {

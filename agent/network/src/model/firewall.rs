@@ -68,8 +68,8 @@ pub(crate) struct HostState {
     pub(crate) dns: BTreeMap<IpAddr, Option<u16>>,
     /// Containers that exceed their share of the conntrack table.
     pub(crate) throttled: BTreeSet<IpAddr>,
-    /// Published ports that host processes have bound.
-    pub(crate) conflicting_ports: BTreeSet<HostPort>,
+    /// The parts of its published ports that a service does not hold, by service ID.
+    pub(crate) unheld_ports: BTreeMap<String, Vec<(PublishedPort, PortRange)>>,
     /// Ports that the proxy has open without backends. `0.0.0.0` and `::` each cover one address
     /// family.
     pub(crate) idle_ports: BTreeSet<HostPort>,
@@ -276,7 +276,6 @@ impl FirewallModel {
         });
         let mut balancers = Vec::new();
         let mut fronts = BTreeSet::new();
-        let own_ports = desired.host_ports();
         for service in &desired.services {
             let vips = service.vips.iter().chain(&service.former_addresses).enumerate();
             let vips = vips.filter_map(|(index, (network, vip))| {
@@ -295,11 +294,9 @@ impl FirewallModel {
             });
             let ports = service.ports.iter().enumerate();
             let ports = ports.flat_map(|(index, port)| {
-                let conflicts = host.conflicting_ports.iter().filter(|(protocol, _, at)| {
-                    (*protocol, *at) == (port.protocol, port.bind_ip())
-                });
-                let holes = conflicts.map(|(_, number, _)| PortRange::from(*number));
-                let parts = port.host_range().without(holes.chain(port.shadowed(&own_ports)));
+                let unheld = host.unheld_ports.get(&service.id).into_iter().flatten();
+                let holes = unheld.filter(|(of, _)| of == port).map(|(_, part)| *part);
+                let parts = port.host_range().without(holes);
                 parts.into_iter().filter_map(move |part| {
                     let name = match part.first == port.published {
                         true => format!("port_{}_{index}", service.id),

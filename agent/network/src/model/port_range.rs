@@ -56,6 +56,11 @@ impl PortRange {
         self.first <= other.last && other.first <= self.last
     }
 
+    pub(crate) fn intersection(self, other: Self) -> Option<Self> {
+        let (first, last) = (self.first.max(other.first), self.last.min(other.last));
+        (first <= last).then_some(Self { first, last })
+    }
+
     /// Formats the range for an iptables match.
     pub(crate) fn iptables(self) -> String {
         self.to_string().replace('-', ":")

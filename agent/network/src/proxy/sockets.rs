@@ -15,9 +15,10 @@ use rustix::net::sockopt::{
     socket_type,
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with};
+use shoal_proto::net::port::addresses_overlap;
 
 use crate::model::DNS_PORT;
-use crate::model::desired::{HostPort, Protocol};
+use crate::model::desired::{HostPort, Protocol, PublishedPort};
 
 /// Listen backlog. The kernel caps it at somaxconn.
 const BACKLOG: i32 = 4096;
@@ -83,9 +84,18 @@ impl ListenAddr {
         (0..dns_queues::COUNT).map(queue).chain([Self::new(Protocol::Tcp, address)])
     }
 
-    /// Returns whether the protocol and port match, regardless of the IP address.
-    pub(super) fn is_port(self, protocol: Protocol, port: u16) -> bool {
-        (self.protocol, self.address.port()) == (protocol, port)
+    /// Returns whether the socket competes with `port`, which must be a single port.
+    pub(super) fn overlaps(self, port: &PublishedPort) -> bool {
+        let (protocol, number, address) = self.port();
+        (protocol, number) == (port.protocol, port.published)
+            && addresses_overlap(address, port.host_ip)
+    }
+
+    /// Returns whether the socket listens on all addresses of `port`, which must be a single port.
+    pub(super) fn covers(self, port: &PublishedPort) -> bool {
+        let own = self.address.ip();
+        let has = |ip: IpAddr| own.is_unspecified() && own.is_ipv4() == ip.is_ipv4();
+        self.overlaps(port) && (self.is_dual || port.host_ip.is_some_and(has))
     }
 
     /// Returns the protocol, port and host address.
@@ -138,6 +148,21 @@ impl ListenAddr {
         }
         Socket::new(socket)
     }
+}
+
+/// Returns whether a socket has the port at `address`, or will have it once the host gets that
+/// address. Briefly binds the port.
+pub(super) fn is_in_use(protocol: Protocol, address: Option<IpAddr>, port: u16) -> bool {
+    let bound = match address {
+        // The proxy opens no SCTP sockets.
+        _ if protocol == Protocol::Sctp => return false,
+        Some(address) => {
+            let listen_addr = ListenAddr::new(protocol, (address, port));
+            listen_addr.listen(|socket| listen_addr.set_freebind(socket)).map(drop)
+        }
+        None => Sockets::default().listen(protocol, None, port).map(drop),
+    };
+    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
 /// All open listening sockets.

@@ -1,10 +1,9 @@
 //! Conflict detection for port ranges that are too large for a socket per port.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 
-use super::sockets::Sockets;
-use crate::model::desired::{Desired, HostPorts, Protocol, PublishedPort};
+use super::sockets::is_in_use;
+use crate::model::desired::{Desired, HostPorts, PublishedPort};
 
 /// For each range, the ports that another process has had bound since the range was published.
 #[derive(Default)]
@@ -20,14 +19,9 @@ impl UnboundRanges {
     /// Returns the ports of `range` that the firewall must leave to their owners. The first call
     /// briefly binds every port, and later calls check only the ports that were in use.
     pub(super) fn ports_in_use(&mut self, range: &PublishedPort) -> &[u16] {
-        let is_in_use = |port: &u16| {
-            let bound = Sockets::default().listen(range.protocol, range.host_ip, *port);
-            bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-        };
         let ports = self.0.entry(range.host_ports());
         let ports = ports.or_insert_with(|| range.host_range().ports().collect());
-        // The proxy opens no SCTP sockets.
-        ports.retain(|port| range.protocol != Protocol::Sctp && is_in_use(port));
+        ports.retain(|port| is_in_use(range.protocol, range.host_ip, *port));
         ports
     }
 }

@@ -72,6 +72,7 @@ const TESTS: &[(&str, fn())] = named![
     port_shadowing::colliding_host_flows_use_ephemeral_ports,
     host_protection::remove_all_restores_host_settings,
     published_ports::host_process_keeps_its_bound_port,
+    published_ports::desired_state_cannot_take_a_held_port,
     published_ports::rebound_port_is_reachable_immediately,
     published_ports::port_without_endpoints_refuses_connections,
     published_ports::host_connections_close_on_container_removal,

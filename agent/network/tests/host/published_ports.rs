@@ -9,7 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use shoal_network::{
-    Desired, Endpoint, Network, PortConflict, PortMode, Protocol, PublishedPort, Service,
+    Desired, Endpoint, Network, PortConflict, PortHolder, PortMode, PortSpan, Protocol,
+    PublishedPort, Service,
 };
 
 use crate::fixture::{self, FIREWALLS, attach, namespace, neighbour, network, run, run_in, until};
@@ -48,6 +49,10 @@ fn published(port: u16) -> PublishedPort {
         proxy_protocol: false,
         span: Default::default(),
     }
+}
+
+fn web() -> PortHolder {
+    PortHolder::Service { id: "web".to_owned(), name: "web".to_owned() }
 }
 
 /// Returns a desired state with one service that publishes `ports` and has a local task.
@@ -117,6 +122,60 @@ pub(crate) fn host_process_keeps_its_bound_port() {
     }
 }
 
+/// The desired state only requests a port, whatever was forwarded or claimed before.
+pub(crate) fn desired_state_cannot_take_a_held_port() {
+    let outside = neighbour("up0", "192.0.2");
+    let serve_at = |address: &str| {
+        let listener = TcpListener::bind(address).unwrap();
+        thread::spawn(|| serve(listener, "holder", usize::MAX));
+    };
+    ["[::]:9001", "192.0.2.1:9002"].into_iter().for_each(serve_at);
+    let container = || {
+        namespace(|| {
+            serve(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 80)).unwrap(), "container", usize::MAX);
+        })
+    };
+    for kind in FIREWALLS {
+        let (dir, container) = (tempfile::tempdir().unwrap(), container());
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            let host = |number| PublishedPort { mode: PortMode::Host, ..published(number) };
+            // Nothing listens on these two ports.
+            engine.reserve_port("API", &host(9003)).await;
+            engine.apply(&desired(Vec::new())).await.unwrap();
+            let other = PortHolder::Service { id: "other".into(), name: "other".into() };
+            engine.claim_ports("starting", &other, &[host(9004)]).await.unwrap();
+            attach(&engine, "task", &container, ADDRESS).await;
+            for mode in [PortMode::Host, PortMode::Ingress] {
+                for address in ["127.0.0.1", "192.0.2.1", "0.0.0.0", ""] {
+                    for extra in [5, 500] {
+                        let span = PortSpan { extra, single_target: true };
+                        let host_ip = address.parse().ok();
+                        let port = PublishedPort { mode, host_ip, span, ..published(9000) };
+                        engine.apply(&desired(vec![port])).await.unwrap();
+                        let free = if address == "127.0.0.1" { "" } else { "container" };
+                        assert_eq!(
+                            [9000, 9001, 9002, 9003, 9004].map(|port| fetch(&outside, port)),
+                            [free, "holder", "holder", "", ""],
+                            "{kind}, {mode:?}, {address}, {extra}"
+                        );
+                    }
+                }
+            }
+            // The host gets an address after the port was published on it.
+            let floating = PublishedPort { host_ip: "192.0.2.7".parse().ok(), ..published(9001) };
+            assert!(engine.apply(&desired(vec![floating])).await.unwrap().ports.is_empty());
+            run("ip", &["address", "add", "192.0.2.7/24", "dev", "up0"]);
+            let connect = || TcpStream::connect("192.0.2.7:9001").unwrap();
+            let response = io::read_to_string(fixture::in_namespace(&outside, connect));
+            assert_eq!(response.unwrap(), "holder", "{kind}");
+            run("ip", &["address", "del", "192.0.2.7/24", "dev", "up0"]);
+            engine.detach("task").await.unwrap();
+            engine.remove_all().await.unwrap();
+        });
+    }
+}
+
 pub(crate) fn rebound_port_is_reachable_immediately() {
     let loopback = Some(IpAddr::from(Ipv4Addr::LOCALHOST));
     let all_of_ipv4 = Some(IpAddr::from(Ipv4Addr::UNSPECIFIED));
@@ -133,11 +192,11 @@ pub(crate) fn rebound_port_is_reachable_immediately() {
             for mode in [PortMode::Ingress, PortMode::Host] {
                 // The task claims the port before it starts, and keeps running while its service's
                 // ports change.
-                engine.claim_ports("task", &[port(mode, None)]).await.unwrap();
+                engine.claim_ports("task", &web(), &[port(mode, None)]).await.unwrap();
                 for host_ip in [None, loopback, None, all_of_ipv4, loopback] {
                     let moved = port(mode, host_ip);
                     // A second task is about to start.
-                    engine.claim_ports("next", std::slice::from_ref(&moved)).await.unwrap();
+                    engine.claim_ports("next", &web(), std::slice::from_ref(&moved)).await.unwrap();
                     let report = engine.apply(&desired(vec![moved])).await.unwrap();
                     assert!(report.ports.is_empty(), "{kind}, {mode:?}, {host_ip:?}: {report:?}");
                     engine.release_ports("next").await;
@@ -155,7 +214,8 @@ pub(crate) fn rebound_port_is_reachable_immediately() {
                 engine.release_ports("task").await;
             }
             // A standalone container claims the port on one address and then exits.
-            engine.claim_ports("single", &[port(PortMode::Host, loopback)]).await.unwrap();
+            let single = PortHolder::Container { id: "single".into(), name: "single".into() };
+            engine.claim_ports("single", &single, &[port(PortMode::Host, loopback)]).await.unwrap();
             let everywhere = desired(vec![port(PortMode::Ingress, None)]);
             assert_eq!(engine.apply(&everywhere).await.unwrap().ports.len(), 1);
             engine.release_ports("single").await;
@@ -230,7 +290,7 @@ pub(crate) fn port_without_endpoints_refuses_connections() {
             desired.services[0].endpoints.clear();
             // A container that is about to start claims a port.
             let next = both(PublishedPort { mode: PortMode::Host, ..published(9090) });
-            engine.claim_ports("next", &next).await.unwrap();
+            engine.claim_ports("next", &web(), &next).await.unwrap();
             engine.apply(&desired).await.unwrap();
             for port in [8080, 9090] {
                 assert_eq!(unrefused_probes(&outside, port), Vec::<String>::new(), "{kind}");

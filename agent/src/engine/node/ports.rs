@@ -6,16 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use shoal_network::{NetworkError, PortMode, PortSpan, Protocol, PublishedPort};
+use shoal_network::{
+    Engine, NetworkError, OVERLAY_PORT, PortHolder, PortMode, PortSpan, Protocol, PublishedPort,
+};
+use shoal_proto::net::WIREGUARD_PORT;
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
 
 use super::{Node, StatusStore};
+use crate::config::Config;
 
 /// How long to wait for the node to learn that a conflicting service was removed.
 const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,6 +65,8 @@ type Allocations = BTreeMap<String, Vec<PortSpec>>;
 
 #[derive(Default)]
 pub(crate) struct Ports {
+    /// The agent's own ports, named by their purpose.
+    agent: Vec<PortSpec>,
     allocations: Mutex<Allocations>,
     /// Serializes allocations.
     allocating: tokio::sync::Mutex<()>,
@@ -76,6 +83,43 @@ impl Ports {
             }
         }
         ports
+    }
+
+    /// Reserves the agent's own ports, including those that are not open all the time. `listen` is
+    /// the address of the cluster port.
+    pub(crate) async fn reserve_for_agent(
+        &mut self,
+        network: &Engine,
+        config: &Config,
+        listen: SocketAddr,
+    ) {
+        let everywhere = |port| Some(SocketAddr::from(([0; 4], port)));
+        for (purpose, protocol, address) in [
+            ("cluster port", PortProtocol::Tcp, Some(listen)),
+            ("overlay network", PortProtocol::Udp, everywhere(OVERLAY_PORT)),
+            ("WireGuard tunnel", PortProtocol::Udp, everywhere(WIREGUARD_PORT)),
+            ("API port", PortProtocol::Tcp, config.api.listen),
+            ("metrics port", PortProtocol::Tcp, config.metrics_listen),
+            ("registry port", PortProtocol::Tcp, config.registry),
+        ] {
+            let Some(address) = address.filter(|address| address.port() != 0) else { continue };
+            let spec = PortSpec {
+                name: purpose.to_owned(),
+                protocol: protocol.into(),
+                published_port: address.port().into(),
+                host_ip: address.ip().to_string(),
+                ..PortSpec::default()
+            };
+            if let Some(port) = host_port(&spec) {
+                network.reserve_port(purpose, &port).await;
+            }
+            self.agent.push(spec);
+        }
+    }
+
+    /// Returns the agent's own ports.
+    pub(crate) fn of_agent(&self) -> &[PortSpec] {
+        &self.agent
     }
 
     fn allocations(&self) -> MutexGuard<'_, Allocations> {
@@ -98,8 +142,9 @@ impl Ports {
         self.allocations().remove(owner);
     }
 
-    /// Checks that no standalone container uses a service's ports. Ports of tasks are ignored
-    /// because they are handed over.
+    /// Checks that no standalone container uses a service's ports. This covers the containers that
+    /// a restarted agent has not resumed yet. Ports of tasks are ignored because they are handed
+    /// over.
     ///
     /// # Errors
     ///
@@ -129,6 +174,7 @@ impl Ports {
         &self,
         node: &Node,
         owner: &str,
+        holder: &PortHolder,
         wanted: &[PortSpec],
         before: &[PortSpec],
     ) -> Result<Vec<PortSpec>, PortError> {
@@ -158,8 +204,8 @@ impl Ports {
                 Err(error) => return Err(error),
             }
         };
-        let sockets: Vec<PublishedPort> = numbered().filter_map(port).collect();
-        node.network.claim_more(owner, &sockets).await?;
+        let sockets: Vec<PublishedPort> = numbered().filter_map(host_port).collect();
+        node.network.claim_ports(owner, holder, &sockets).await?;
         numbered().for_each(|one| taken.add(owner, one));
         let is_picked = |one: &PortSpec| one.published_port == 0 && is_udp(one);
         let in_use = match wanted.iter().any(is_picked) {
@@ -170,7 +216,7 @@ impl Ports {
         for one in wanted {
             let mut one = one.clone();
             if one.published_port == 0 {
-                one = pick(node, owner, &taken, &in_use, &one).await?;
+                one = pick(node, owner, holder, &taken, &in_use, &one).await?;
                 taken.add(owner, &one);
             }
             allocated.push(one);
@@ -185,6 +231,7 @@ impl Ports {
 async fn pick(
     node: &Node,
     owner: &str,
+    holder: &PortHolder,
     taken: &UsedPorts,
     in_use: &BTreeSet<u16>,
     wanted: &PortSpec,
@@ -194,9 +241,9 @@ async fn pick(
     };
     let unused = taken.free(wanted).filter(|one| !is_in_use(one));
     for one in unused.chain(taken.free(wanted).filter(is_in_use)) {
-        match node.network.claim_more(owner, port(&one).as_slice()).await {
+        match node.network.claim_ports(owner, holder, host_port(&one).as_slice()).await {
             Ok(()) => return Ok(one),
-            // A host process has bound the port.
+            // The agent, a task or a host process holds the port.
             Err(NetworkError::PortInUse { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -257,6 +304,11 @@ impl UsedPorts {
     }
 }
 
+/// Converts the port of one container like [`port`], whichever mode the spec names.
+pub(crate) fn host_port(spec: &PortSpec) -> Option<PublishedPort> {
+    port(spec).map(|port| PublishedPort { mode: PortMode::Host, ..port })
+}
+
 /// Converts a port spec for the network engine. Returns `None` if a port number is out of range.
 pub(crate) fn port(port: &PortSpec) -> Option<PublishedPort> {
     Some(PublishedPort {
@@ -267,7 +319,7 @@ pub(crate) fn port(port: &PortSpec) -> Option<PublishedPort> {
         },
         target: port.target_port.try_into().ok()?,
         published: port.published_port.try_into().ok()?,
-        host_ip: port.host_ip.parse().ok(),
+        host_ip: port.address(),
         mode: match port.mode() {
             PublishMode::Ingress => PortMode::Ingress,
             PublishMode::Host => PortMode::Host,

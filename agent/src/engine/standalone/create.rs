@@ -38,6 +38,7 @@ impl StandaloneContainers {
         self.check_payloads(&spec)?;
         network_attachment::check(&config)?;
         network::check_ports(&config)?;
+        shoal_proto::net::port::canonicalize(&mut config.ports);
         let bits = random_bits().map_err(|error| StandaloneError::Failed(error.to_string()))?;
         // Use the task ID format, since both identify containers.
         let id = TaskId::from_random(bits).to_string();

@@ -12,8 +12,7 @@ use shoal_runtime::{Namespace, Namespaces};
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, network_attachment};
 use crate::engine::container::{self, etc_files};
-use crate::engine::node::port;
-use crate::engine::node::{LocalNetwork, PortError, Publisher};
+use crate::engine::node::{LocalNetwork, PortError, Publisher, host_port};
 
 /// Maximum number of ports that `-P` publishes. An image that exposes tens of thousands would stall
 /// the node's other containers.
@@ -66,6 +65,11 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
         }
     }
     Ok(())
+}
+
+/// Returns the container as the holder of its ports.
+pub(super) fn port_holder(container: &StandaloneContainer) -> net::PortHolder {
+    net::PortHolder::Container { id: container.id.clone(), name: container.name() }
 }
 
 impl StandaloneContainers {
@@ -148,7 +152,8 @@ impl StandaloneContainers {
             wanted.extend(exposed);
         }
         let node = self.node();
-        let ports = node.ports.allocate(node, &container.id, &wanted, &before).await;
+        let holder = port_holder(container);
+        let ports = node.ports.allocate(node, &container.id, &holder, &wanted, &before).await;
         let ports = ports.map_err(|error| {
             StandaloneError::Failed(self.with_container_name(error).to_string())
         })?;
@@ -221,7 +226,8 @@ impl StandaloneContainers {
                 id: container.id.clone(),
                 name: config.name.clone(),
                 short_name: config.name.clone(),
-                ports: record.ports.iter().filter_map(port).collect(),
+                ports: record.ports.iter().filter_map(host_port).collect(),
+                port_holder: Some(port_holder(&container)),
                 endpoints: vec![net::Endpoint {
                     task: container.id.clone(),
                     slot: 1,

@@ -119,9 +119,11 @@ impl StandaloneContainers {
                     .record()
                     .ports
                     .iter()
-                    .filter_map(crate::engine::node::port)
+                    .filter_map(crate::engine::node::host_port)
                     .collect();
-                let claimed = self.node().network.claim_ports(&standalone.id, &ports).await;
+                let holder = super::network::port_holder(&standalone);
+                let claimed =
+                    self.node().network.claim_ports(&standalone.id, &holder, &ports).await;
                 if let Err(error) = claimed {
                     tracing::warn!(container.id = standalone.id, %error, "cannot reopen the container's published ports");
                 }

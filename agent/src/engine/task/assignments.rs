@@ -15,7 +15,7 @@ use shoal_proto::v1::{
 };
 
 pub(crate) use desired_network::mtu;
-pub(super) use desired_network::{configured_mtu, network};
+pub(super) use desired_network::{configured_mtu, network, port_holder};
 
 use crate::engine::node::ClusterView;
 

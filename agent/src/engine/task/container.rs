@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use shoal_image::{Image, Platform, Reference, RegistryCredentials};
-use shoal_network::{AttachRequest, InterfaceSettings, PublishedPort};
+use shoal_network::{AttachRequest, InterfaceSettings, NetworkError};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
@@ -25,9 +25,14 @@ fn rejected(error: impl ToString) -> TaskError {
     TaskError::Rejected(error.to_string())
 }
 
-/// Returns the task's published ports in the network engine's format.
-pub(super) fn ports(task: &Task) -> Vec<PublishedPort> {
-    task.ports.iter().filter_map(port).collect()
+/// Claims `ports` for the task.
+pub(super) async fn claim_ports(
+    node: &Node,
+    task: &Task,
+    ports: &[PortSpec],
+) -> Result<(), NetworkError> {
+    let ports: Vec<_> = ports.iter().filter_map(port).collect();
+    node.network.claim_ports(&task.id, &assignments::port_holder(task), &ports).await
 }
 
 /// Returns the task's container spec, with its reservations, generic resources and co-located tasks
@@ -71,9 +76,13 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
             container::image_mounts::ensure(node, name, &credentials(node, task, name)).await;
         provided.map_err(TaskError::Rejected)?;
     }
-    let is_task = |owner: &str| node.statuses.status(owner).is_some();
-    node.ports.check(&task.ports, is_task).map_err(rejected)?;
-    node.network.claim_ports(&task.id, &ports(task)).await.map_err(rejected)?;
+    if !task.ports.is_empty() {
+        // A restarted agent must first learn who holds the sockets that it adopted.
+        node.fabric.ensure_applied().await.map_err(rejected)?;
+        claim_ports(node, task, &task.ports).await.map_err(rejected)?;
+        let is_task = |owner: &str| node.statuses.status(owner).is_some();
+        node.ports.check(&task.ports, is_task).map_err(rejected)?;
+    }
     Ok(image)
 }
 
@@ -161,9 +170,13 @@ pub(super) async fn image_of(node: &Node, task: &str) -> Option<Image> {
 /// Allocates the ports that the node chooses. In a stop-first update, call this after the old task
 /// has exited, because the range may be too small for both.
 pub(super) async fn pick_ports(node: &Node, task: &Task) -> Result<Vec<PortSpec>, TaskError> {
+    // The old task's socket may have hidden a host process from the first claim.
+    let fixed = task.ports.iter().filter(|port| port.is_fixed_host_port());
+    claim_ports(node, task, &Vec::from_iter(fixed.cloned())).await.map_err(rejected)?;
     let left = task.ports.iter().filter(|port| port.is_node_assigned());
     let left: Vec<PortSpec> = left.cloned().collect();
-    node.ports.allocate(node, &task.id, &left, &[]).await.map_err(rejected)
+    let holder = assignments::port_holder(task);
+    node.ports.allocate(node, &task.id, &holder, &left, &[]).await.map_err(rejected)
 }
 
 /// Creates and starts the task's container. Returns its PID.

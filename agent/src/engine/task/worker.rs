@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::stop::stop;
 use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse};
 use crate::engine::container::{UNKNOWN_EXIT_CODE, health, hook};
-use crate::engine::node::{Node, port, shorten};
+use crate::engine::node::{Node, shorten};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
 /// unreachable.
@@ -38,9 +38,6 @@ enum StopReason {
     Exited(Option<ExitStatus>),
     Shutdown,
     Unhealthy(String),
-    /// A service has published one of the task's automatically allocated ports. Holds the error
-    /// message.
-    PortConflict(String),
 }
 
 /// Drives a task from its saved state to a terminal state.
@@ -49,11 +46,9 @@ pub(super) async fn run(
     task: Task,
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
-    port_conflict: watch::Receiver<Option<String>>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let mut worker =
-        Worker { node, task, networks, desired, port_conflict, status, was_never_healthy: false };
+    let mut worker = Worker { node, task, networks, desired, status, was_never_healthy: false };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
@@ -75,7 +70,6 @@ struct Worker {
     task: Task,
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
-    port_conflict: watch::Receiver<Option<String>>,
     status: TaskStatus,
     /// Whether the task was reported as unhealthy and has not passed a single check.
     was_never_healthy: bool,
@@ -154,18 +148,6 @@ impl Worker {
         // If the sender is gone, no shutdown can be requested.
         if desired.wait_for(|state| *state > TaskState::Running).await.is_err() {
             std::future::pending::<()>().await;
-        }
-    }
-
-    async fn until_port_conflict(mut port_conflict: watch::Receiver<Option<String>>) -> String {
-        let conflict = port_conflict
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|conflict| conflict.clone());
-        match conflict {
-            Some(conflict) => conflict,
-            None => std::future::pending().await,
         }
     }
 
@@ -310,10 +292,11 @@ impl Worker {
                 {
                     tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
                 }
-                let mut ports = container::ports(&self.task);
-                ports.extend(self.status.ports.iter().filter_map(port));
-                if let Err(error) = self.node.network.claim_ports(&self.task.id, &ports).await {
-                    tracing::warn!(task.id = self.task.id, %error, "cannot reopen the task's published ports");
+                for port in self.status.host_ports(&self.task.ports) {
+                    let port = std::slice::from_ref(port);
+                    if let Err(error) = container::claim_ports(&self.node, &self.task, port).await {
+                        tracing::warn!(task.id = self.task.id, %error, "cannot reopen a published port of the task");
+                    }
                 }
                 // Rerun interrupted hooks, since their progress is unknown.
                 let was_interrupted = self.status.activity() == TaskActivity::PostStartHooks;
@@ -350,7 +333,7 @@ impl Worker {
         }
     }
 
-    /// Supervises the container until it exits, is shut down, becomes unhealthy or loses a port.
+    /// Supervises the container until it exits, is shut down or becomes unhealthy.
     async fn supervise(&mut self, started_at: SystemTime) -> Result<StopReason, TaskError> {
         let image = container::image_of(&self.node, &self.task.id).await;
         let image = image.as_ref().and_then(|image| image.health_check.as_ref());
@@ -375,8 +358,6 @@ impl Worker {
         let node = self.node.clone();
         let id = self.task.id.clone();
         let mut desired = self.desired.clone();
-        let port_conflict = Self::until_port_conflict(self.port_conflict.clone());
-        tokio::pin!(port_conflict);
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
         let checks = check
             .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)))
@@ -387,7 +368,6 @@ impl Worker {
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
-                conflict = &mut port_conflict => break StopReason::PortConflict(conflict),
                 Some(verdict) = inbox.recv() => {
                     if let Some(end) = self.update_health(verdict) {
                         break end;
@@ -401,7 +381,7 @@ impl Worker {
         }
         match end {
             StopReason::Exited(_) => {}
-            StopReason::Shutdown | StopReason::Unhealthy(_) | StopReason::PortConflict(_) => {
+            StopReason::Shutdown | StopReason::Unhealthy(_) => {
                 stop(&self.node, &self.task, None, None).await;
             }
         }
@@ -464,7 +444,7 @@ impl Worker {
         let exit = match &outcome {
             Ok(StopReason::Exited(exit)) => *exit,
             // Collect the exit status of the stopped container.
-            Ok(StopReason::Shutdown | StopReason::Unhealthy(_) | StopReason::PortConflict(_)) => {
+            Ok(StopReason::Shutdown | StopReason::Unhealthy(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
             }
             Err(_) => None,
@@ -507,7 +487,6 @@ impl Worker {
             Ok(StopReason::Unhealthy(output)) => {
                 (TaskState::Failed, "failed", format!("health check failed: {output}"))
             }
-            Ok(StopReason::PortConflict(conflict)) => (TaskState::Failed, "failed", conflict),
             Err(TaskError::Failed(error, code)) => {
                 self.status.exit_code = Some(code);
                 (TaskState::Failed, "failed", error)

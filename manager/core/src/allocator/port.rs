@@ -1,9 +1,9 @@
 //! Allocates published ports. Each combination of port, protocol and host address belongs to at
 //! most one service.
 
-use shoal_proto::v1::PortSpec;
+use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
 
-use crate::store::{Service, Store};
+use crate::store::{Node, Service, Store, Task};
 
 /// Error returned when a port is already published by a service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -88,6 +88,59 @@ pub(crate) fn publish(store: &Store, service: &Service) -> Vec<PortSpec> {
     ports
 }
 
+/// Returns the ports of a new task. A task of an earlier spec version gets that version's host-mode
+/// ports.
+pub(super) fn for_task(store: &Store, service: &Service, task: &Task) -> Vec<PortSpec> {
+    let mut ports = publish(store, service);
+    if task.spec_version == service.spec_version {
+        return ports;
+    }
+    let revision = store.revisions(service.id).rfind(|one| one.spec_version == task.spec_version);
+    let earlier = revision.map(|revision| &revision.spec.ports).or_else(|| {
+        let allocated = store.service_tasks(service.id).filter(|one| one.state() > TaskState::New);
+        let same = allocated.filter(|one| one.spec_version == task.spec_version);
+        same.max_by_key(|one| one.order()).map(|one| &one.ports)
+    });
+    ports.retain(|port| port.mode() == PublishMode::Ingress);
+    let earlier = earlier.into_iter().flatten();
+    ports.extend(earlier.filter(|port| port.mode() == PublishMode::Host).cloned());
+    ports
+}
+
+/// Returns the tasks of the current spec version whose records lack its fixed host-mode ports, with
+/// those ports. Managers before protocol version 10 changed the ports of running tasks without
+/// recording them.
+pub(super) fn corrected_tasks(store: &Store, service: &Service) -> Vec<Task> {
+    let fixed = || service.spec.ports.iter().filter(|port| port.is_fixed_host_port());
+    let outdated = store.service_tasks(service.id).filter(|task| {
+        task.spec_version == service.spec_version
+            && task.state() > TaskState::New
+            && task.holds_resources()
+            && !task.ports.iter().filter(|port| port.is_fixed_host_port()).eq(fixed())
+    });
+    let corrected = outdated.map(|task| {
+        let others = task.ports.iter().filter(|port| !port.is_fixed_host_port());
+        Task { ports: others.chain(fixed()).cloned().collect(), ..(**task).clone() }
+    });
+    corrected.collect()
+}
+
+/// Returns an agent's port that rules out `port`, and its node. An ingress port must be free on
+/// every node, and a host-mode port on at least one.
+pub(crate) fn find_agent_port<'a>(
+    store: &'a Store,
+    port: &PortSpec,
+) -> Option<(&'a Node, &'a PortSpec)> {
+    let mut found = store.nodes().map(|node| {
+        let own = node.description.agent_ports.iter().find(|own| own.overlaps(port))?;
+        Some((&**node, own))
+    });
+    match port.mode() {
+        PublishMode::Ingress => found.flatten().next(),
+        PublishMode::Host => found.next()?.filter(|_| found.all(|one| one.is_some())),
+    }
+}
+
 /// Returns a free port number, or 0 if the range is exhausted.
 fn find_free_port(store: &Store, service: &Service, own: &[PortSpec], port: &PortSpec) -> u32 {
     let picks = NodeAssignedPorts::from_store(store);
@@ -98,6 +151,7 @@ fn find_free_port(store: &Store, service: &Service, own: &[PortSpec], port: &Por
             && owner(store, &service.spec.name, &candidate).is_none()
             && picks.owner(&candidate).is_none()
             && !reserved.iter().any(|(_, other)| other.conflicts_with(&candidate))
+            && find_agent_port(store, &candidate).is_none()
     };
     port.candidates().find(is_free).unwrap_or(0)
 }

@@ -609,3 +609,45 @@ fn single_container_service_keeps_its_stable_address_when_scaled() {
     allocate(&mut allocator, &mut cluster);
     assert!(cluster.store.service(web.id).unwrap().vips.iter().all(|vip| !vip.stable));
 }
+
+#[test]
+fn task_records_list_the_host_ports_of_their_spec_version() {
+    let mut allocator = Allocator::default();
+    let (mut cluster, mut web) = on_network("10.9.0.0/28");
+    spec_of(&mut web).ports = vec![host_port(7000)];
+    cluster.put(web.clone());
+    cluster.put(task(1, &web, 1));
+    allocate(&mut allocator, &mut cluster);
+    // Release 0.1 changed the port within the spec version.
+    spec_of(&mut web).ports = vec![host_port(7001)];
+    cluster.put(web.clone());
+    allocate(&mut allocator, &mut cluster);
+    assert_eq!(cluster.task(1).ports, [host_port(7001)]);
+
+    // A task of the old version is replaced during an update.
+    cluster.put(task(2, &web, 2));
+    web.spec_version += 1;
+    spec_of(&mut web).ports = vec![host_port(7002)];
+    cluster.put(web.clone());
+    cluster.put(task(3, &web, 3));
+    allocate(&mut allocator, &mut cluster);
+    let ports = [1, 2, 3].map(|number| cluster.task(number).ports.clone());
+    assert_eq!(ports, [7001, 7001, 7002].map(|number| vec![host_port(number)]));
+}
+
+#[test]
+fn agent_port_rules_out_host_mode_only_if_all_nodes_reserve_it() {
+    let mut cluster = Cluster::default();
+    for (number, ports) in [(1, vec![port(2377), port(30_000)]), (2, vec![port(2377)])] {
+        let mut node = node(number);
+        node.description.agent_ports = ports;
+        cluster.put(node);
+    }
+    let wanted = [port(2377), host_port(2377), port(30_000), host_port(30_000), port(80)];
+    let refused = wanted.map(|port| super::find_agent_port(&cluster.store, &port).is_some());
+    assert_eq!(refused, [true, true, true, false, false]);
+
+    let mut web = service(1, "web", 1);
+    spec_of(&mut web).ports = vec![port(0)];
+    assert_eq!(super::port::publish(&cluster.store, &web), [port(30_001)]);
+}

@@ -10,8 +10,26 @@ use crate::store::{Service, Store, container_name};
 /// Checks that the service's published ports and container name are available.
 pub(super) fn check_claims(store: &Store, spec: &ServiceSpec) -> Result<(), DeployError> {
     check_container_name(store, spec, |_| false)?;
+    check_agent_ports(store, spec)?;
     match allocator::find_port_conflict(store, &spec.name, &spec.ports) {
         Some(clash) => Err(DeployError::Port { service: spec.name.clone(), clash }),
+        None => Ok(()),
+    }
+}
+
+/// Checks that no agent needs the ports that the spec adds. A node that joined later must not block
+/// every update of the service.
+pub(super) fn check_agent_ports(store: &Store, spec: &ServiceSpec) -> Result<(), DeployError> {
+    let before = store.service_by_name(&spec.name).map_or(&[][..], |old| &old.spec.ports);
+    let mut added =
+        spec.ports.iter().filter(|port| port.published_port != 0 && !before.contains(port));
+    match added.find_map(|port| allocator::find_agent_port(store, port)) {
+        Some((node, own)) => Err(DeployError::AgentPort {
+            service: spec.name.clone(),
+            port: format!("{}/{}", own.published_port, own.protocol()),
+            purpose: own.name.clone(),
+            node: node.spec.name.clone(),
+        }),
         None => Ok(()),
     }
 }

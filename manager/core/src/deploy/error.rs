@@ -118,6 +118,21 @@ pub enum DeployError {
         /// The conflicting port and its owner.
         clash: PortInUse,
     },
+    /// A port belongs to a node's agent.
+    #[error(
+        "service {service}: port {port} is in use by the agent ({purpose}) on node {node}; publish \
+         another port"
+    )]
+    AgentPort {
+        /// The service that requests the port.
+        service: String,
+        /// The port and its protocol.
+        port: String,
+        /// What the agent uses the port for.
+        purpose: String,
+        /// The node's name.
+        node: String,
+    },
     /// The container name is already used by another service.
     #[error(
         "service {service}: container name {name} is already used by service {owner}; choose \

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::net::port::canonicalize;
 use shoal_proto::v1::{
     ContainerSpec, NetworkAttachmentSpec, NetworkSpec, ServiceSpec, service_mode,
 };
@@ -59,6 +60,7 @@ pub fn create_service(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<ServiceId, DeployError> {
+    canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
@@ -97,6 +99,7 @@ pub fn update_service(
     if version != 0 && version != service.meta.version {
         return Err(DeployError::Stale { service: name });
     }
+    canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
     validate::immutable_fields(service, &spec)?;
     resolve_names(store, &mut spec, context, changes)?;

@@ -45,9 +45,9 @@ impl DeployError {
             | Self::Reserved { service: name, route: Some(index), .. } => {
                 Some(format!("{}/x-shoal-ingress/{index}", service(name)?))
             }
-            Self::Port { service: name, .. } | Self::IngressPort { service: name, .. } => {
-                Some(format!("{}/ports", service(name)?))
-            }
+            Self::Port { service: name, .. }
+            | Self::AgentPort { service: name, .. }
+            | Self::IngressPort { service: name, .. } => Some(format!("{}/ports", service(name)?)),
             Self::ContainerName { service: name, .. } => {
                 Some(format!("{}/container_name", service(name)?))
             }

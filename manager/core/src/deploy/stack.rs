@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_proto::net::port::canonicalize;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec};
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
-use super::conflicts::check_container_name;
+use super::conflicts::{check_agent_ports, check_container_name};
 use super::network_mode::{self, mode_of};
 use super::{
     DeployError, label, network_attachments, rename, restart_dependents, semantics, validate,
@@ -48,11 +49,13 @@ pub struct DeploySummary {
 /// Returns an error if the spec is invalid or conflicts with existing objects.
 pub fn deploy_stack(
     store: &Store,
-    spec: StackSpec,
+    mut spec: StackSpec,
     prune: bool,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, DeployError> {
+    let services = spec.services.iter_mut().filter_map(|declared| declared.spec.as_mut());
+    services.for_each(|service| canonicalize(&mut service.ports));
     validate::stack(&spec, context.now)?;
     backup::check_stack(store, &spec, context.now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
@@ -313,6 +316,7 @@ impl StackPass<'_, '_, '_> {
             {
                 return Err(DeployError::Port { service: name, clash });
             }
+            check_agent_ports(self.store, &spec)?;
             check_container_name(self.store, &spec, |owner| self.releases_container_name(owner))?;
             match self.store.service_by_name(&name).or(renamed.get(&name).copied()) {
                 Some(old) if old.stack != Some(self.stack) => {

@@ -104,7 +104,7 @@ fn only_task_changes_increment_spec_version() {
         }),
         ("replicas", 1, |spec| declared(spec, "web").mode = service_spec("", 5).mode),
         ("port", 1, |spec| declared(spec, "web").ports.push(port(8080))),
-        ("host port", 1, |spec| declared(spec, "web").ports.push(host_port(8080))),
+        ("host port", 2, |spec| declared(spec, "web").ports.push(host_port(8080))),
         ("dynamic host port", 2, |spec| declared(spec, "web").ports.push(host_port(0))),
     ];
     for (what, spec_version, edit) in edits {

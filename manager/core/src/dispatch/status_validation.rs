@@ -9,6 +9,8 @@ use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
 
 use crate::store::Task;
 
+/// Maximum number of ports that a node reserves for its agent.
+const MAX_AGENT_PORTS: usize = 16;
 /// Maximum length of a status message in bytes.
 pub(crate) const MAX_TEXT_LEN: usize = 4096;
 /// Maximum length of a name or address in bytes.
@@ -21,6 +23,9 @@ const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 /// An invalid report from a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ObservedError {
+    /// The node would keep too many ports from services.
+    #[error("a node may reserve at most {MAX_AGENT_PORTS} single ports for its agent")]
+    AgentPorts,
     /// The node description exceeds the size limit.
     #[error(
         "the node description, including its volume list, is {size} bytes and exceeds the limit \
@@ -88,6 +93,12 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
     check_name("the agent version", &description.agent_version)?;
     check_name("the kernel version", &description.kernel_version)?;
     check_name("the operating system", &description.operating_system)?;
+    if description.agent_ports.len() > MAX_AGENT_PORTS
+        || description.agent_ports.iter().any(|port| port.extra_ports != 0)
+    {
+        return Err(ObservedError::AgentPorts);
+    }
+    description.agent_ports.iter().try_for_each(|port| check_name("a port's name", &port.name))?;
     match description.encoded_len() {
         size if size > MAX_DESCRIPTION_BYTES => Err(ObservedError::TooLarge { size }),
         _ => Ok(()),

@@ -4,6 +4,8 @@
 //! The result depends only on the store, so every manager gives the same answer. Predictions reuse
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
+mod ports;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -17,6 +19,8 @@ use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{dependency, global, job, replicated};
 use crate::network::recreate;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
+
+pub use ports::{has_new_ingress_port, port_conflicts};
 
 /// The service state to wait for, captured immediately after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]

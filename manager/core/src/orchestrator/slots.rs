@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
+use shoal_proto::v1::{PortSpec, TaskState};
 
 use crate::colocation;
 use crate::placement::{PlacementRules, Violation};
@@ -53,7 +53,7 @@ pub(super) fn obstructs(old: &Task, new: &Task) -> bool {
         Some(_) => new.node == old.node,
         None => !new.status.error.is_empty(),
     };
-    let is_fixed = |port: &&PortSpec| port.mode() == PublishMode::Host && !port.is_node_assigned();
+    let is_fixed = |port: &&PortSpec| port.is_fixed_host_port();
     let is_held = |port: &PortSpec| old.ports.iter().filter(is_fixed).any(|own| own.overlaps(port));
     old.id != new.id && needs_same_node && new.ports.iter().filter(is_fixed).any(is_held)
 }

@@ -23,6 +23,7 @@ use super::slots::{self, DesiredSlots, Slots};
 use super::update_budget::Budget;
 use crate::allocator;
 use crate::clock_random::{Context, earliest};
+use crate::ingress;
 use crate::revision;
 use crate::store::{Changes, Key, Revision, Service, Slot, Store, Task, container_name};
 
@@ -36,6 +37,8 @@ enum RollbackBlocked {
     NoEarlierRevision,
     #[error("port {port} is now used by service {owner}")]
     PortInUse { port: u32, owner: String },
+    #[error("port {0} is now used by the HTTP ingress")]
+    IngressPort(u16),
     #[error("container name {name} is now used by service {owner}")]
     NameInUse { name: String, owner: String },
     #[error("host {host} is now routed to service {owner}")]
@@ -488,6 +491,9 @@ impl Updater<'_> {
             allocator::find_port_conflict(store, &service.spec.name, &earlier.spec.ports)
         {
             return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
+        }
+        if let Some(port) = ingress::port_taken_by(store, service, &earlier.spec) {
+            return Err(RollbackBlocked::IngressPort(port));
         }
         if let Some(name) = container_name(&earlier.spec)
             && let Some(owner) = store.service_by_container(name)

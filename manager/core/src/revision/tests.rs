@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use proptest::prelude::any;
 use shoal_proto::ServiceId;
+use shoal_proto::v1::{PortSpec, ServiceSpec};
 
 use super::{MAX_REVISIONS, initial, roll_back_to, set_replicas, with_spec, without_replicas};
 use crate::store::{ServiceMode, Store};
-use crate::testing::{Cluster, Lcg, for_any, service_spec};
+use crate::testing::{Cluster, Lcg, for_any, host_port, port, service_spec};
 
 const WEB: ServiceId = ServiceId::from_bits(1);
 
@@ -87,4 +88,47 @@ fn keeps_latest_ten_revisions_with_current_last() {
             }
         }
     });
+}
+
+/// Deploys each list of ports in turn. Returns the spec versions.
+fn versions_with_ports(cluster: &mut Cluster, steps: Vec<Vec<PortSpec>>) -> Vec<u64> {
+    let deploy = |ports| {
+        let spec = ServiceSpec { ports, ..service_spec("web", 1) };
+        cluster.commit(|store, context, changes| match store.service(WEB) {
+            Some(old) => with_spec(store, old, spec, "", context).put(store, context, changes),
+            None => initial(WEB, spec, None, "web", context).put(store, context, changes),
+        });
+        cluster.store.service(WEB).unwrap().spec_version
+    };
+    steps.into_iter().map(deploy).collect()
+}
+
+#[test]
+fn only_a_real_change_of_host_ports_replaces_tasks() {
+    let at = |ip: &str| PortSpec { host_ip: ip.to_owned(), ..host_port(80) };
+    let steps = vec![
+        vec![at("0::0"), host_port(81)],
+        vec![host_port(81), at("::"), port(82)],
+        vec![host_port(81), at("::1")],
+        vec![host_port(81), PortSpec { target_port: 1, ..at("::1") }],
+        vec![port(81)],
+        vec![at("::"), host_port(81)],
+    ];
+    assert_eq!(versions_with_ports(&mut Cluster::default(), steps), [1, 1, 2, 3, 4, 1]);
+}
+
+#[test]
+fn host_port_that_changed_within_a_version_is_restored_with_new_tasks() {
+    let mut cluster = Cluster::default();
+    versions_with_ports(&mut cluster, vec![vec![host_port(80)]]);
+    // Release 0.1 kept the spec version.
+    cluster.commit(|store, context, changes| {
+        let spec = ServiceSpec { ports: vec![host_port(81)], ..service_spec("web", 1) };
+        let mut new = with_spec(store, store.service(WEB).unwrap(), spec, "", context);
+        (new.service.spec_version, new.service.last_spec_version) = (1, 1);
+        new.revision.as_mut().unwrap().spec_version = 1;
+        new.put(store, context, changes);
+    });
+    let steps = vec![vec![host_port(81)], vec![host_port(80)]];
+    assert_eq!(versions_with_ports(&mut cluster, steps), [1, 2]);
 }

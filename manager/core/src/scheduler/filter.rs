@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
 
-use super::node_usage::{Amounts, NodeLoad};
+use super::node_usage::{Amounts, HostPort, NodeLoad};
 use super::task_group::{HandedOver, TaskGroup};
 use crate::placement::Violation;
 use crate::store::Task;
@@ -22,7 +22,7 @@ pub(super) enum Rejection {
     Memory,
     Pids,
     Generic(String),
-    HostPort,
+    HostPort(HostPort),
     MaxReplicas(u64),
     Volume(String),
     OtherData(String),
@@ -68,8 +68,11 @@ impl Rejection {
             Self::Generic(kind) => {
                 format!("{} generic resource {kind}", verb("lacks", "lack"))
             }
-            Self::HostPort => {
-                format!("{} the host port in use", verb("has", "have"))
+            Self::HostPort(HostPort { first, protocol, service, .. }) => {
+                format!(
+                    "{} port {first}/{protocol} in use by service {service}",
+                    verb("has", "have")
+                )
             }
             Self::MaxReplicas(bound) => {
                 let (its, replicas) = match (count, bound) {
@@ -156,7 +159,7 @@ fn neighbors(
 ) -> Option<Rejection> {
     full(kind, load, handed_over)
         .or_else(|| kind.affinity_refusal(load, handed_over))
-        .or_else(|| load.has_host_port(task, older(handed_over)).then_some(Rejection::HostPort))
+        .or_else(|| load.used_host_port(task, older(handed_over)).map(Rejection::HostPort))
 }
 
 /// Returns the tasks on this node that the new task will replace.

@@ -1,11 +1,15 @@
 //! Tracks the resources that tasks use on each node.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{GenericReservation, GenericResource, Resources, TaskSpec, TaskState};
+use shoal_proto::net::port::addresses_overlap;
+use shoal_proto::v1::{
+    GenericReservation, GenericResource, PortProtocol, Resources, TaskSpec, TaskState,
+};
 use shoal_proto::{NodeId, ServiceId, Timestamp};
 
 use super::generic_resources::GenericAllocations;
@@ -32,10 +36,20 @@ pub(super) struct NodeLoad {
     by_service: BTreeMap<ServiceId, usize>,
     reserved: Amounts,
     generic: GenericAllocations,
-    /// Number of tasks that use each (protocol, first port, last port).
-    host_ports: BTreeMap<(i32, u32, u32), usize>,
+    /// Number of tasks that use each host-mode port.
+    host_ports: BTreeMap<HostPort, usize>,
     /// Times of task failures on this node, by service and spec version.
     failures: BTreeMap<(ServiceId, u64), Vec<Timestamp>>,
+}
+
+/// A host-mode port or range of a service's tasks.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HostPort {
+    pub(super) protocol: PortProtocol,
+    pub(super) first: u32,
+    last: u32,
+    address: Option<IpAddr>,
+    pub(super) service: Arc<str>,
 }
 
 /// Quantities of the reservable resources.
@@ -260,14 +274,18 @@ impl NodeLoad {
         total.map_or(0, |total| self.generic.free(total))
     }
 
-    /// Returns whether a host port that `task` needs is used by a task other than those in `older`.
-    pub(super) fn has_host_port(&self, task: &Task, older: &[Arc<Task>]) -> bool {
-        host_ports(task).any(|(protocol, first, last)| {
-            let used = self.host_ports.range((protocol, 0, 0)..=(protocol, last, u32::MAX));
-            used.filter(|((_, _, end), _)| *end >= first).any(|(ports, holders)| {
-                let own = older.iter().filter(|older| host_ports(older).any(|own| own == *ports));
-                *holders > own.count()
-            })
+    /// Returns a host port that `task` needs and that a task other than those in `older` uses.
+    pub(super) fn used_host_port(&self, task: &Task, older: &[Arc<Task>]) -> Option<HostPort> {
+        host_ports(task).find_map(|wanted| {
+            let (used, _) = self.host_ports.iter().find(|(used, holders)| {
+                let own = older.iter().flat_map(|older| host_ports(older));
+                used.protocol == wanted.protocol
+                    && used.first <= wanted.last
+                    && wanted.first <= used.last
+                    && addresses_overlap(used.address, wanted.address)
+                    && **holders > own.filter(|own| own == *used).count()
+            })?;
+            Some(HostPort { first: used.first.max(wanted.first), ..used.clone() })
         })
     }
 
@@ -285,8 +303,12 @@ fn failed_at(task: &Task) -> Option<Timestamp> {
 }
 
 /// Returns the task's host-mode ports, including those assigned by its node.
-fn host_ports(task: &Task) -> impl Iterator<Item = (i32, u32, u32)> {
-    task.status
-        .host_ports(&task.ports)
-        .map(|port| (port.protocol, port.published_port, *port.published_ports().end()))
+fn host_ports(task: &Task) -> impl Iterator<Item = HostPort> {
+    task.status.host_ports(&task.ports).map(|port| HostPort {
+        protocol: port.protocol(),
+        first: port.published_port,
+        last: *port.published_ports().end(),
+        address: port.address(),
+        service: Arc::clone(&task.service_name),
+    })
 }

@@ -241,7 +241,7 @@ fn host_port_is_exclusive_per_node() {
     }
     schedule(&mut cluster);
     assert_eq!(task_nodes(&cluster, &web), [1, 2, 0, 1]);
-    let reason = "no suitable node (2 have the host port in use)";
+    let reason = "no suitable node (2 have port 8080/tcp in use by service web)";
     assert_eq!(cluster.task(3).status.error, reason);
     cluster.report(TaskId::from_bits(2), TaskState::Failed);
     schedule(&mut cluster);

@@ -1,6 +1,6 @@
 //! Derives the desired network state from a node's assignments.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
@@ -155,8 +155,8 @@ impl Assigned {
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }
 
-    /// Returns one pseudo-service per local task with node-allocated ports, so that they forward
-    /// only to that task.
+    /// Returns one pseudo-service per local task with host-mode ports, so that they forward only to
+    /// that task.
     fn task_port_services(
         &self,
         service: &ServiceFrontend,
@@ -165,12 +165,11 @@ impl Assigned {
         node_ports: &impl Fn(&str) -> Vec<PortSpec>,
     ) -> Vec<net::Service> {
         let local = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
-        let local =
-            local.filter(|endpoint| exposure(service, endpoint) == net::Exposure::Published);
+        let local = local.filter(|endpoint| exposure(service, endpoint) != net::Exposure::None);
         let per_task = |endpoint: &&Endpoint| {
             let task = self.tasks.get(&endpoint.task_id)?;
-            let ports = node_ports(&task.id);
-            if ports.is_empty() || self.port_conflict(own, task, &ports).is_some() {
+            let ports = [self.fixed_host_ports(task), node_ports(&task.id)].concat();
+            if ports.is_empty() {
                 return None;
             }
             // Use a name that the container already has, so that no new DNS name appears.
@@ -180,6 +179,7 @@ impl Assigned {
                 name: name.clone(),
                 short_name: name,
                 ports: ports.iter().filter_map(port).collect(),
+                port_holder: Some(port_holder(task)),
                 endpoints: vec![self.endpoint(service, endpoint, own)],
                 ..net::Service::default()
             })
@@ -187,32 +187,13 @@ impl Assigned {
         local.filter_map(per_task).collect()
     }
 
-    /// Describes a conflict between a task's node-allocated ports and a service that published one
-    /// of them before the managers knew of the allocation.
-    pub(crate) fn port_conflict(
-        &self,
-        own: &str,
-        task: &Task,
-        node_ports: &[PortSpec],
-    ) -> Option<String> {
-        let mut others =
-            self.frontends.values().filter(|service| service.service_id != task.service_id);
-        let local = self.endpoints.values().filter(|endpoint| endpoint.node_id == own);
-        let local = local.filter(|endpoint| is_ready(endpoint));
-        let local: BTreeSet<&str> = local.map(|endpoint| endpoint.service_id.as_str()).collect();
-        others.find_map(|service| {
-            let mut open = service.ports.iter().filter(|port| {
-                port.published_port != 0
-                    && (port.mode() == PublishMode::Ingress
-                        || local.contains(service.service_id.as_str()))
-            });
-            let port =
-                open.find(|port| node_ports.iter().any(|node_ports| node_ports.overlaps(port)))?;
-            let (number, protocol, name) = (port.published_port, port.protocol(), &service.name);
-            Some(format!(
-                "automatically allocated port {number}/{protocol} is published by service {name}"
-            ))
-        })
+    /// Returns a task's host-mode ports that have an explicit number. The service's record has
+    /// precedence for tasks of its spec version, whose ports release 0.1 changed in place.
+    pub(crate) fn fixed_host_ports(&self, task: &Task) -> Vec<PortSpec> {
+        let service = self.frontends.get(&task.service_id);
+        let current = service.filter(|one| [0, task.spec_version].contains(&one.spec_version));
+        let ports = current.map_or(&task.ports, |service| &service.ports);
+        ports.iter().filter(|port| port.is_fixed_host_port()).cloned().collect()
     }
 
     fn endpoint(&self, service: &ServiceFrontend, endpoint: &Endpoint, own: &str) -> net::Endpoint {
@@ -243,6 +224,7 @@ impl Assigned {
         let known = |id: &String| self.networks.contains_key(id);
         let vips = service.vips.iter().filter(|vip| !vip.stable && known(&vip.network_id));
         let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
+        let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
         let select = |ready: bool| {
             let selected = endpoints.iter().filter(|endpoint| is_ready(endpoint) == ready);
             selected.map(|endpoint| self.endpoint(service, endpoint, own)).collect::<Vec<_>>()
@@ -257,7 +239,8 @@ impl Assigned {
             aliases: attached
                 .map(|attached| (attached.network_id.clone(), attached.aliases.clone()))
                 .collect(),
-            ports: service.ports.iter().filter_map(port).collect(),
+            ports: ingress.filter_map(port).collect(),
+            port_holder: None,
             endpoints: select(true),
             unready: select(false),
             container_addresses: stable_address::named(service, endpoints),
@@ -265,6 +248,11 @@ impl Assigned {
             sticky: service.sticky,
         }
     }
+}
+
+/// Returns the task's service as the holder of its ports.
+pub(crate) fn port_holder(task: &Task) -> net::PortHolder {
+    net::PortHolder::Service { id: task.service_id.clone(), name: task.service_name.clone() }
 }
 
 /// Returns each service's tasks that have DNS names, ordered by slot. A stopping task keeps its

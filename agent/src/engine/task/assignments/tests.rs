@@ -192,29 +192,25 @@ fn allocated_port_forwards_only_to_its_task() {
     };
     let of = |tasks: &[&str]| tasks.iter().map(|task| (*task).to_owned()).collect::<Vec<_>>();
     let desired = network(&assigned);
-    let expected = [(32_768, of(&["a"])), (32_769, of(&["b"])), (9090, of(&["a", "b"]))];
+    let expected = [(9090, "a"), (32_768, "a"), (9090, "b"), (32_769, "b")]
+        .map(|(port, task)| (port, of(&[task])));
     assert_eq!(forwards(&desired), expected);
     assert_eq!(
         desired.services.last().unwrap().name,
         "web",
         "the service must come last for reverse DNS"
     );
+}
 
-    // Another service publishes the port before the managers learn of the allocation.
-    let ingress = PortSpec { mode: PublishMode::Ingress.into(), ..host_port(32_769) };
-    let other = ServiceFrontend {
-        service_id: "o".to_owned(),
-        name: "other".to_owned(),
-        ports: vec![ingress],
-        ..ServiceFrontend::default()
-    };
-    assigned.update(assignments(false, [Change::Frontend(other)]));
-    let conflict = |id: &str| assigned.port_conflict("own", &assigned.tasks[id], &allocated(id));
-    assert_eq!(conflict("a"), None);
-    assert_eq!(
-        conflict("b").unwrap(),
-        "automatically allocated port 32769/tcp is published by service other"
-    );
-    let forwards = forwards(&network(&assigned));
-    assert!(forwards.contains(&(32_769, vec![])) && !forwards.contains(&(32_769, of(&["b"]))));
+#[test]
+fn outdated_task_keeps_its_own_host_ports() {
+    let mut assigned = Assigned::default();
+    assigned.update(assignments(true, web(vec![host_port(9090)])));
+    let task =
+        Task { ports: vec![host_port(7000)], spec_version: 1, ..assigned.tasks["a"].clone() };
+    // Managers of release 0.1 send no version.
+    for (spec_version, expected) in [(0, 9090), (1, 9090), (2, 7000)] {
+        assigned.frontends.get_mut("s").unwrap().spec_version = spec_version;
+        assert_eq!(assigned.fixed_host_ports(&task), [host_port(expected)]);
+    }
 }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    Endpoint, EndpointState, ProxyCertificate, Semantics, ServiceFrontend, TaskState,
+    Endpoint, EndpointState, ProxyCertificate, PublishMode, Semantics, ServiceFrontend, TaskState,
 };
 
 use crate::store::{Object, Service, Store, Task};
@@ -17,6 +17,10 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         let secret = store.payload(id.parse().ok()?)?;
         Some((id.clone(), String::from_utf8_lossy(&secret.data).into_owned()))
     });
+    // The allocated ports lag behind the spec, but host-mode ports must match the spec version.
+    let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
+    let host = service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Host);
+    let ports = ingress.chain(host.filter(|_| !service.removing)).cloned().collect();
     ServiceFrontend {
         routes: service.routes().to_vec(),
         password_files: password_files.collect(),
@@ -24,7 +28,8 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         name: service.spec.name.clone(),
         short_name: service.short_name.to_string(),
         vips: service.vips.iter().map(Into::into).collect(),
-        ports: service.ports.clone(),
+        ports,
+        spec_version: service.spec_version,
         networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
         endpoint_mode: service.spec.endpoint_mode().into(),
         sticky: service.spec.sticky,

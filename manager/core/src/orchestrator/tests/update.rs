@@ -166,6 +166,29 @@ fn rollback_is_blocked_by_port_conflict() {
 }
 
 #[test]
+fn rollback_is_blocked_by_http_ingress() {
+    let action = UpdateFailureAction::Rollback.into();
+    let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
+    let mut spec = (*script.service().spec).clone();
+    spec.ports = vec![port(443)];
+    script.change(spec.clone());
+    spec.ports.clear();
+    spec.task.as_mut().unwrap().container.as_mut().unwrap().image = "app:bad".to_owned();
+    script.change(spec);
+    let mut other = service_spec("other", 0);
+    let (host, path) = ("shop.test".to_owned(), "/".to_owned());
+    other.routes = vec![shoal_proto::v1::HttpRoute { host, path, ..Default::default() }];
+    let id = shoal_proto::ServiceId::from_bits(77);
+    script.cluster.commit(|store, context, changes| {
+        revision::initial(id, other, None, "created", context).put(store, context, changes);
+    });
+    script.fail("web.1", TaskState::Rejected);
+    script.wait(1);
+    let update = script.service().update;
+    assert!(update.message.contains("port 443 is now used by the HTTP ingress"), "{update:?}");
+}
+
+#[test]
 fn rollback_is_blocked_by_container_name_conflict() {
     let action = UpdateFailureAction::Rollback.into();
     let mut script = Script::new(1, UpdateConfig { failure_action: action, ..config() });
