@@ -7,5 +7,6 @@ pub(crate) mod host_firewalls;
 pub(crate) mod local_network;
 pub(crate) mod overlay;
 pub(crate) mod path_check;
+pub(crate) mod port_holders;
 pub(crate) mod proxy;
 pub(crate) mod routing_mesh;
