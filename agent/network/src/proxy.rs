@@ -86,8 +86,9 @@ pub(crate) struct Proxy {
     reserved: Holdings,
     /// Host-mode ports by container ID, kept open even while they are not in the desired state.
     claims: BTreeMap<String, Claim>,
-    /// The ingress ports that services hold on this node.
-    ingress: Holdings,
+    /// Ports that are held without a claim: ingress ports, and those of standalone containers,
+    /// which have none between two runs.
+    unclaimed: Holdings,
     /// Published ports in the desired state, with their backends.
     ports: BTreeMap<ListenAddr, Backends>,
     unbound: UnboundRanges,
@@ -155,7 +156,7 @@ impl Proxy {
             sockets: Sockets::adopt(inherited),
             reserved: Holdings::default(),
             claims: BTreeMap::new(),
-            ingress: Holdings::default(),
+            unclaimed: Holdings::default(),
             ports: BTreeMap::new(),
             unbound: UnboundRanges::default(),
             gateways: BTreeSet::new(),

@@ -256,6 +256,17 @@ fn holder_keeps_its_port_through_create_update_and_rollback() {
     agent.kill("-9");
     assert!(lost(&client, &cases).is_empty(), "a port was lost while the agent was stopped");
     agent.restart();
+    // The container's backoff leaves the services time to request its ports.
+    agent.must(&["update", "--restart", "always", "single"]);
+    for _ in 0..3 {
+        let pid = || agent.must(&["inspect", "--format", "{{.State.Pid}}", "single"]);
+        let running = until("the container runs", pid, |pid| pid.trim() != "0");
+        let _ = agent.host.run("kill", &["-9", running.trim()]);
+        until("the container exits", pid, |pid| *pid != running);
+        for port in of(Holder::Container) {
+            assert_ne!(responder(&client, IPV4, port).as_deref(), Some("shop"), "port {port}");
+        }
+    }
     agent.must(&["restart", "single"]);
     until("all holders respond", || lost(&client, &cases), Vec::is_empty);
     until_free_ports_respond(&client, cases.iter().filter(|case| case.mode == "host"));

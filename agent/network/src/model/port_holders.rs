@@ -31,6 +31,10 @@ pub enum PortHolder {
 }
 
 impl PortHolder {
+    pub(crate) fn is_container(&self) -> bool {
+        matches!(self, Self::Container { .. })
+    }
+
     /// Returns whether both are the same party. Names can change.
     fn is(&self, other: &Self) -> bool {
         match (self, other) {
@@ -99,7 +103,7 @@ impl Holdings {
         holder: &'a PortHolder,
         port: &'a PublishedPort,
     ) -> impl Iterator<Item = &'a Holding> {
-        let is_container = matches!(holder, PortHolder::Container { .. });
+        let is_container = holder.is_container();
         self.overlapping(port).filter(move |held| {
             !(held.holder.is(holder) || is_container && held.port.mode == PortMode::Ingress)
         })

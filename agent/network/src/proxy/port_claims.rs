@@ -89,8 +89,9 @@ impl Proxy {
         ports.sort_by_key(|port| narrowness(port));
         let claimed = self.claimed();
         let result = ports.into_iter().try_for_each(|port| {
-            let rival =
-                claimed.rivals(holder, port).chain(self.ingress.rivals(holder, port)).next();
+            // As in Docker, a container may take the port of another that is between two runs.
+            let unclaimed = self.unclaimed.rivals(holder, port).filter(|_| !holder.is_container());
+            let rival = claimed.rivals(holder, port).chain(unclaimed).next();
             let is_ingress = port.mode == PortMode::Ingress;
             match rival {
                 // The other service may be giving the port up. The node reports the conflict.
@@ -164,7 +165,7 @@ impl Proxy {
     /// Opens the ports of the desired state that their services may hold.
     pub(super) fn open_ports(&mut self, desired: &Desired) -> PortOutcome {
         self.ports.clear();
-        self.ingress = Holdings::default();
+        self.unclaimed = Holdings::default();
         self.unbound.retain(desired);
         let (claimed, mut held) = (self.claimed(), Holdings::default());
         let mut outcome = PortOutcome::default();
@@ -185,8 +186,8 @@ impl Proxy {
                 };
                 let part = port.slice(part);
                 held.insert(&holder, &part);
-                if port.mode == PortMode::Ingress {
-                    self.ingress.insert(&holder, &part);
+                if port.mode == PortMode::Ingress || holder.is_container() {
+                    self.unclaimed.insert(&holder, &part);
                 }
                 if is_verified && !port.requires_proxy() {
                     outcome.forwarded.insert(part.host_ports());
@@ -284,7 +285,9 @@ fn requests(desired: &Desired) -> Vec<(&Service, &PublishedPort)> {
     let mut requests = Vec::new();
     for service in &desired.services {
         let is_here = |port: &PublishedPort| {
-            port.mode == PortMode::Ingress || service.endpoints.iter().any(|one| one.local)
+            port.mode == PortMode::Ingress
+                || service.port_holder.is_some()
+                || service.endpoints.iter().any(|one| one.local)
         };
         let ports = service.ports.iter().filter(|port| port.published != 0 && is_here(port));
         requests.extend(ports.map(|port| (service, port)));

@@ -162,8 +162,8 @@ impl NodeNetwork {
         if parts.has_local {
             desired.networks.push(self.network.clone());
             desired.containers.extend(local.containers.iter().cloned());
-            desired.services.extend(local.services.iter().cloned());
         }
+        desired.services.extend(local.services.iter().cloned());
         parts.is_applied = false;
         let report = self.engine.apply(&desired).await?;
         parts.is_applied = true;

@@ -142,24 +142,6 @@ impl Ports {
         self.allocations().remove(owner);
     }
 
-    /// Checks that no standalone container uses a service's ports. This covers the containers that
-    /// a restarted agent has not resumed yet. Ports of tasks are ignored because they are handed
-    /// over.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error that names the port's owner.
-    pub(crate) fn check(
-        &self,
-        wanted: &[PortSpec],
-        is_task: impl Fn(&str) -> bool,
-    ) -> Result<(), PortError> {
-        let mut allocations = self.allocations().clone();
-        allocations.retain(|owner, _| !is_task(owner));
-        let taken = UsedPorts::by_others(&allocations, &Assignments::default(), "");
-        wanted.iter().filter(|port| port.published_port != 0).try_for_each(|one| taken.check(one))
-    }
-
     /// Allocates and binds a container's ports before it starts. A port without a number gets the
     /// first free one in its range. `before` lists the ports of its previous run, which take
     /// precedence over services created since.

@@ -6,7 +6,8 @@ use std::num::NonZeroU16;
 use shoal_network as net;
 use shoal_proto::net::port::format_range;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerRecord, ContainerSpec, PortProtocol, PortSpec, PublishMode,
+    ContainerConfig, ContainerRecord, ContainerSpec, ContainerStatus, PortProtocol, PortSpec,
+    PublishMode,
 };
 use shoal_runtime::{Namespace, Namespaces};
 
@@ -65,6 +66,18 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
         }
     }
     Ok(())
+}
+
+/// Returns the ports that a container keeps while it restarts. A service that requests one of them
+/// would otherwise get it.
+fn ports_between_runs(record: &ContainerRecord) -> Vec<net::PublishedPort> {
+    let state = record.exit_state.as_ref().or(record.state.as_ref());
+    let restarts = state.is_some_and(|state| {
+        state.started_at.is_some()
+            && (record.restarting || state.status() == ContainerStatus::Restarting)
+    });
+    let config = record.config.as_ref().filter(|config| restarts && is_attached(config));
+    config.iter().flat_map(|config| &config.ports).filter_map(host_port).collect()
 }
 
 /// Returns the container as the holder of its ports.
@@ -171,6 +184,13 @@ impl StandaloneContainers {
         error
     }
 
+    /// Frees the ports that a container kept for a restart that does not happen.
+    pub(super) async fn release_kept_ports(&self, container: &StandaloneContainer) {
+        if container.record().config.is_some_and(|config| !config.ports.is_empty()) {
+            self.apply_network().await;
+        }
+    }
+
     /// Applies the network state of all standalone containers, logging any error.
     pub(super) async fn apply_network(&self) {
         if let Err(error) = self.require_network().await {
@@ -196,6 +216,13 @@ impl StandaloneContainers {
         for container in self.all() {
             let record = container.record();
             if !record.attached {
+                let ports = ports_between_runs(&record);
+                local.services.extend((!ports.is_empty()).then(|| net::Service {
+                    id: container.id.clone(),
+                    ports,
+                    port_holder: Some(port_holder(&container)),
+                    ..net::Service::default()
+                }));
                 continue;
             }
             let attached =

@@ -86,7 +86,10 @@ impl StandaloneContainers {
         match started {
             Ok(_) => self.emit_event(container, "restart", &[]),
             // The previous run's supervisor left auto-removal to the new run.
-            Err(_) => self.auto_remove(container).await,
+            Err(_) => {
+                self.release_kept_ports(container).await;
+                self.auto_remove(container).await;
+            }
         }
         started.map(drop)
     }
@@ -159,6 +162,7 @@ impl StandaloneContainers {
                 record.state = Some(state);
                 record.restarting = false;
             });
+            self.release_kept_ports(container).await;
         }
         started
     }

@@ -245,6 +245,7 @@ async fn supervise(
                 standalone.release(&container).await;
                 standalone
                     .change_state(&container, |state| state.set_status(ContainerStatus::Exited));
+                standalone.release_kept_ports(&container).await;
                 break;
             }
             wait = (wait * 2).min(MAX_RESTART_DELAY);

@@ -80,8 +80,6 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
         // A restarted agent must first learn who holds the sockets that it adopted.
         node.fabric.ensure_applied().await.map_err(rejected)?;
         claim_ports(node, task, &task.ports).await.map_err(rejected)?;
-        let is_task = |owner: &str| node.statuses.status(owner).is_some();
-        node.ports.check(&task.ports, is_task).map_err(rejected)?;
     }
     Ok(image)
 }
