@@ -30,9 +30,9 @@ use crate::store::{
 
 pub(crate) use address::requested_address;
 use error::AllocationError;
+pub(crate) use port::find_agent_port;
 #[cfg(test)]
 pub(crate) use port::publish;
-pub(crate) use port::find_agent_port;
 pub use port::{PortInUse, find_port_conflict};
 pub(crate) use subnet::SubnetAllocation;
 

@@ -84,8 +84,9 @@ fn files_and_dumps_are_restored_and_failures_are_reported() {
     assert_fails(&agent, "volume backup app_data", "/data/rest");
     let listed = ctl(&agent, 0, "volume ls --all-nodes");
     assert!(listed.stdout.contains("failed") && listed.stderr.contains("/data/rest"), "{listed:?}");
-    let events = || ctl(&agent, 0, "events --since 1h --until 0s").stdout;
-    until("the failure is an event", events, |events| events.contains("volume backup_failed"));
+    let list = || ctl(&agent, 0, "events --since 1h --until 0s").stdout;
+    let events =
+        until("the failure is an event", list, |events| events.contains("volume backup_failed"));
     in_volume(&agent, "echo rest >rest");
     let dump = ctl(&agent, 0, "volume backup app_data").stdout;
     assert_eq!(ctl(&agent, 0, "volume snapshots -q app_data").stdout, files + &dump);
