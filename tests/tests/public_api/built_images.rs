@@ -1,8 +1,10 @@
 //! A deployer cannot read another stack's built image, under any name and on any node.
 
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Command;
 
-use shoal_proto::v1::{ImageReader, TagImageRequest};
+use serde_json::json;
+use shoal_proto::v1::{ImageReader, InspectContainerRequest, TagImageRequest};
 use shoal_tests::{Agent, TestCluster, serial_guard, skip, until};
 
 use super::deployer::TokenUser;
@@ -54,7 +56,7 @@ fn built_image_is_readable_only_by_its_stacks() {
     let admin = user("admin", "--role admin");
     let ci = user("ci", "--role deployer --stack shop");
     agent.import_busybox();
-    let dir = context(agent, "FROM busybox\nCOPY private /\n");
+    let dir = context(agent, &format!("FROM busybox\nCOPY private /\nENV KEY={PRIVATE}\n"));
     let id = agent.must(&["build", "-q", "-t", "bank-db", &dir]).trim().to_owned();
     deploy(&admin, "bank", &format!("db: {{image: bank-db, {IDLE}, {}}}", on("w1")));
     wait_for_file(&admin, "bank_db", "/private", PRIVATE);
@@ -67,7 +69,9 @@ fn built_image_is_readable_only_by_its_stacks() {
     builds_cannot_read(&ci, &id, digest);
     image_commands_cannot_read(&ci, &id, digest);
     registry_cannot_claim(&ci, digest);
+    registry_cannot_list_layers(&ci, &id);
     services_cannot_read(&ci, &id, digest);
+    patterns_do_not_cover_a_shorter_stack(&admin, &user("pr", "--role deployer --stack bank-*"));
     tagging_confers_nothing(&ci, &id);
     identical_builds_and_rollbacks_work(&ci);
     stacks_keep_what_an_admin_chose(&admin, &ci);
@@ -124,21 +128,8 @@ fn image_commands_cannot_read(ci: &TokenUser<'_>, id: &str, digest: &str) {
 
 /// The deployer's own registry resolves every tag to the image's digest.
 fn registry_cannot_claim(ci: &TokenUser<'_>, digest: &str) {
-    let listener = ci.agent.host.listen(5999);
-    let response = format!(
-        "HTTP/1.1 200 OK\r\ndocker-content-digest: {digest}\r\ncontent-length: 0\r\n\
-         connection: close\r\n\r\n"
-    );
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            let mut reader = BufReader::new(&stream);
-            // A TLS handshake gets the response at once, so that the client tries plain HTTP.
-            if reader.fill_buf().is_ok_and(|start| start.first() != Some(&0x16)) {
-                reader.lines().map_while(Result::ok).find(String::is_empty);
-            }
-            let _ = stream.write_all(response.as_bytes());
-        }
-    });
+    let head = format!("200 OK\r\ndocker-content-digest: {digest}\r\ncontent-length: 0");
+    serve(ci.agent, 5999, vec![(String::new(), head, String::new())]);
     ci.agent.must(&["token", "update", "ci", "--grant-add", "image=127.0.0.1:5999/*"]);
     ci.is_denied("pull 127.0.0.1:5999/forged", GRANT);
 }
@@ -160,8 +151,110 @@ fn services_cannot_read(ci: &TokenUser<'_>, id: &str, digest: &str) {
         until("the task is rejected", tasks, |tasks| tasks.contains("token update ci --grant-add"));
     }
     assert_eq!(ci.agent.running("shop"), []);
+    let tasks = ci.must("service ps -q --no-trunc shop_id");
+    let configs: Vec<_> = tasks.lines().filter_map(|task| image_config(ci, task)).collect();
+    assert!(!configs.is_empty() && !configs.concat().contains(PRIVATE), "{configs:?}");
     assert!(!ci.run("service logs shop_job").stdout.contains(PRIVATE));
     ci.must("stack rm shop");
+}
+
+/// Returns the image config that inspecting a task's container reveals, if the task still exists.
+fn image_config(user: &TokenUser<'_>, task: &str) -> Option<String> {
+    let request = InspectContainerRequest { container: task.to_owned(), ..Default::default() };
+    let found = user.agent.with_api_client(&user.token, async |mut client| {
+        client.containers.inspect_container(request).await
+    });
+    Some(found.ok()?.into_inner().image_config)
+}
+
+fn patterns_do_not_cover_a_shorter_stack(admin: &TokenUser<'_>, preview: &TokenUser<'_>) {
+    admin.must(&format!("build -t bank-job {}", context(admin.agent, "FROM bank-db\nENV J=1")));
+    let is_protected = || {
+        let dir = context(admin.agent, "FROM bank-job\nRUN cat /private");
+        preview.is_denied(&format!("build {dir}"), GRANT);
+        for line in ["tag busybox bank-job", "image rm bank-job", "push cluster/bank-job"] {
+            preview.is_denied(line, "belongs to stack bank");
+        }
+    };
+    is_protected();
+    // A preview's first build precedes its stack. A stack named like the image gains nothing.
+    let dir = context(admin.agent, "FROM busybox\nENV P=1");
+    preview.must(&format!("build -t bank-job-web {dir}"));
+    deploy(preview, "bank-job", &format!("web: {{image: bank-job-web, {IDLE}}}"));
+    is_protected();
+    let task = || preview.must("service ps -q --no-trunc bank-job_web");
+    let config = || image_config(preview, task().trim()).unwrap_or_default();
+    until("the task has its image", config, |config| config.contains("P=1"));
+    assert!(!config().contains("sha256:"), "{}", config());
+    preview.must("stack rm bank-job");
+}
+
+/// A registry lists the layers of a built image, whose digests have leaked, in its own image.
+fn registry_cannot_list_layers(ci: &TokenUser<'_>, id: &str) {
+    let layers = ci.agent.must(&["image", "inspect", id, "-f", "{{json .RootFS.Layers}}"]);
+    let layers: Vec<String> = serde_json::from_str(&layers).unwrap();
+    let digest = |text: &str| {
+        let output = Command::new("sha256sum").arg(ci.agent.file("blob", text)).output().unwrap();
+        format!("sha256:{}", String::from_utf8_lossy(&output.stdout[..64]))
+    };
+    let (kind, mut routes) = ("application/vnd.oci.image", Vec::new());
+    for (tag, layers) in [("base", &layers[..1]), ("all", &layers[..])] {
+        let rootfs = json!({"type": "layers", "diff_ids": layers});
+        let config = json!({"architecture": "amd64", "os": "linux", "rootfs": rootfs}).to_string();
+        let blob = |name: &str, digest: &str, size: usize| {
+            let kind = format!("{kind}.{name}");
+            json!({"mediaType": kind, "digest": digest, "size": size})
+        };
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": format!("{kind}.manifest.v1+json"),
+            "config": blob("config.v1+json", &digest(&config), config.len()),
+            "layers": Vec::from_iter(layers.iter().map(|one| blob("layer.v1.tar", one, 2048))),
+        });
+        let manifest = manifest.to_string();
+        for (name, body) in [
+            (format!("/manifests/{tag}"), &manifest),
+            (digest(&manifest), &manifest),
+            (digest(&config), &config),
+        ] {
+            let headers = format!(
+                "content-type: {kind}.manifest.v1+json\r\ndocker-content-digest: {}\r\n\
+                 content-length: {}",
+                digest(body),
+                body.len()
+            );
+            routes.push((name, format!("200 OK\r\n{headers}"), body.clone()));
+        }
+    }
+    routes.push(("/v2/ ".to_owned(), "200 OK\r\ncontent-length: 0".to_owned(), String::new()));
+    serve(ci.agent, 5998, routes);
+    ci.agent.must(&["token", "update", "ci", "--grant-add", "image=127.0.0.1:5998/*"]);
+    // The registry has no layers, but everyone may read the one of busybox.
+    ci.must("pull 127.0.0.1:5998/forged:base");
+    let done = ci.run("pull 127.0.0.1:5998/forged:all");
+    assert!(done.code != 0 && done.stderr.contains(&layers[1]), "{done:?}");
+}
+
+/// Answers each request with the status, headers and body of the first route whose text is in the
+/// request line.
+fn serve(agent: &Agent, port: u16, routes: Vec<(String, String, String)>) {
+    let listener = agent.host.listen(port);
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let (mut reader, mut request) = (BufReader::new(&stream), String::new());
+            // A TLS handshake gets a response at once, so that the client tries plain HTTP.
+            if reader.fill_buf().is_ok_and(|start| start.first() != Some(&0x16)) {
+                let _ = reader.read_line(&mut request);
+                reader.lines().map_while(Result::ok).find(String::is_empty);
+            }
+            let route = routes.iter().find(|(text, ..)| request.contains(text));
+            let missing = ("404 Not Found\r\ncontent-length: 0", "");
+            let (head, body) = route.map_or(missing, |(_, head, body)| (head, body));
+            let body = if request.starts_with("HEAD") { "" } else { body };
+            let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}");
+            let _ = stream.write_all(response.as_bytes());
+        }
+    });
 }
 
 fn tagging_confers_nothing(ci: &TokenUser<'_>, id: &str) {

@@ -76,6 +76,11 @@ impl Owners {
         !self.0.is_empty() && self.0.iter().all(|owner| !owner.shared)
     }
 
+    /// Returns whether the image is known not to have come from an external registry.
+    pub(crate) fn is_from_cluster(&self) -> bool {
+        !self.0.is_empty() && !self.0.iter().any(|one| one.shared && one.repository.is_empty())
+    }
+
     /// Returns whether the image is public or was created in the repository of `name`.
     pub(crate) fn cover(&self, name: &Reference) -> bool {
         let wanted = repository(name);
@@ -107,17 +112,19 @@ impl Owner {
         if reader.other_repositories.contains(&self.repository) {
             return false;
         }
-        // As for tags, the stack with the longest matching name takes precedence.
+        // The known stack with the longest name decides. A pattern counts only if there is none,
+        // because `bank-*` also matches `bank-db`, which is an image of the stack `bank`.
         let path = local_path(&self.repository).unwrap_or_default();
-        for stack in path.rmatch_indices(STACK_SEPARATORS).map(|(end, _)| &path[..end]) {
+        let mut stacks = path.rmatch_indices(STACK_SEPARATORS).map(|(end, _)| &path[..end]);
+        for stack in stacks.clone() {
             if reader.other_stacks.iter().any(|other| other == stack) {
                 return false;
             }
-            if !stack.is_empty() && any(&reader.stacks, stack) {
+            if reader.stacks.iter().any(|own| own == stack) {
                 return true;
             }
         }
-        self.shared
+        self.shared || stacks.any(|stack| !stack.is_empty() && any(&reader.stacks, stack))
     }
 }
 
@@ -133,9 +140,9 @@ mod tests {
     fn built_images_are_private_and_others_only_if_named_after_a_stack() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         let reader = ImageReader {
-            stacks: list("shop pr-*"),
+            stacks: list("shop pr-* bank-* bank-pr1"),
             grants: list("tools"),
-            other_stacks: list("bank shop-bank pr"),
+            other_stacks: list("bank shop-bank pr-9"),
             other_repositories: list("pr-db"),
             user: String::new(),
         };
@@ -149,6 +156,10 @@ mod tests {
             ("cluster/bank-db", false, false),
             ("shop-bank-db", false, false),
             ("pr-db", false, false),
+            ("pr-9-web", false, false),
+            ("bank-db", false, false),
+            ("bank-pr1-web", true, true),
+            ("bank-pr2-web", false, false),
         ] {
             let names = [name.parse().unwrap()];
             assert_eq!(Owners::private(&names).permit(&reader, &id), if_built, "{name}");
@@ -158,9 +169,11 @@ mod tests {
         assert!(!Owners::private(&[]).permit(&reader, &id));
         assert!(!Owners::default().permit(&reader, &id));
         // A recorded stack holds even if it does not exist, or another stack has a closer name.
-        for (repository, stack, expected) in
-            [("shop-x-db", "shop-x", false), ("pr-db", "pr-1", true)]
-        {
+        for (repository, stack, expected) in [
+            ("shop-x-db", "shop-x", false),
+            ("pr-db", "pr-1", true),
+            ("bank-pr2-web", "bank-pr2", true),
+        ] {
             let owner =
                 ImageOwner { repository: repository.into(), stack: stack.into(), shared: false };
             assert_eq!(Owners::from_proto(&[owner]).permit(&reader, &id), expected);

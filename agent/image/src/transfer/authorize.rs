@@ -4,6 +4,7 @@
 //! or a registry may have it. Peers and the registry are therefore asked before a denial.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +88,48 @@ impl OwnerSearch<'_> {
         }
         let (grant, user) = (owners.grant(self.id), reader.user.clone());
         Err(ImageError::OtherStack { image: name.to_owned(), grant, user })
+    }
+
+    /// Returns those of `layers` that the image must not take from this node's store, because only
+    /// restricted images have them. A deployer's registry can list any layer in an image.
+    pub(super) async fn unproven_layers<'l>(
+        &self,
+        owners: &Owners,
+        layers: &'l [Digest],
+    ) -> BTreeSet<&'l Digest> {
+        let index = self.store.catalog.current();
+        if owners.is_from_cluster() || index.images.contains_key(self.id) {
+            return BTreeSet::new();
+        }
+        // A pull without a reader may still be for a deployer's service, as before a volume move.
+        let is_open = |id: &Digest| {
+            index.owners(id).is_some_and(|owners| match &self.credentials.reader {
+                Some(reader) => owners.permit(reader, id),
+                None => !owners.is_private(),
+            })
+        };
+        let is_restricted = |layer: &&Digest| {
+            let holders = index.images.iter().filter(|(_, image)| image.layers.contains(layer));
+            let mut holders = holders.map(|(id, _)| id).peekable();
+            holders.peek().is_some() && !holders.any(is_open)
+        };
+        let mut unproven: BTreeSet<_> = layers.iter().filter(is_restricted).collect();
+        // A node that cannot reach the registry relies on a peer's completed pull.
+        if !unproven.is_empty() && self.is_complete_on_a_peer().await {
+            unproven.clear();
+        }
+        unproven
+    }
+
+    async fn is_complete_on_a_peer(&self) -> bool {
+        let Some(peers) = self.store.peers.get() else { return false };
+        // Nobody is downloading a random blob, so only the nodes that have the image are found.
+        let blob = Digest::of(&RandomState::new().hash_one(self.id.as_str()).to_be_bytes());
+        let manifest = Some(self.manifest.clone());
+        let request = BlobRequest { blob, manifest, is_last_resort: true, any_form: false };
+        let found = peers.find(&request, &BTreeSet::new()).await;
+        peers.report_finished(&request.blob, false);
+        !found.is_empty()
     }
 
     /// Adds what peers and the registry know to `owners`, until `is_enough` accepts them.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{Either, try_join_all};
 use shoal_proto::spec::image_name::CLUSTER;
 use shoal_proto::spec::platform::Platform;
 
@@ -223,8 +223,13 @@ async fn pull(
     let rows = tracker.rows.get_or_init(|| rows);
     let wanted = plan.manifest.layers.iter().zip(&diff_ids).zip(rows);
     let queue = Arc::default();
+    let unproven = search.unproven_layers(&owners, &diff_ids).await;
     let fetched = try_join_all(wanted.map(|((blob, diff_id), row)| {
-        layer::fetch(&store, &chain, &queue, &reference, blob, diff_id, row)
+        if unproven.contains(diff_id) {
+            Either::Left(layer::prove(&store, &chain, &reference, blob, diff_id, row))
+        } else {
+            Either::Right(layer::fetch(&store, &chain, &queue, &reference, blob, diff_id, row))
+        }
     }))
     .await;
     if matches!(fetched, Err(ImageError::DiskFull { .. })) {

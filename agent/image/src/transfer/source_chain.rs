@@ -248,6 +248,20 @@ impl SourceChain {
         }
     }
 
+    /// Like [`Self::blob`], but uses no source inside the cluster, where any blob is served by
+    /// digest.
+    pub(crate) async fn external_blob(
+        &self,
+        blob: &Blob,
+        feed: &mpsc::Sender<Feed>,
+        progress: &Counter,
+    ) -> Result<(), ImageError> {
+        if self.reference.registry() == CLUSTER {
+            return Err(ImageError::NoReplica(self.reference.familiar()));
+        }
+        self.fall_back(self.registry.blob(&blob.digest, blob.size, feed, progress)).await
+    }
+
     /// Records the outcome of a layer transfer that involved peers.
     pub(crate) async fn record_outcome(
         &self,

@@ -32,6 +32,13 @@ impl Policy<'_> {
                 !images(task).all(is_harmless)
             })
         };
+        if let Some(stack) = self.rival_stack(&repository) {
+            let subject = format!(
+                "the image name {repository}, which belongs to stack {stack} (name your images \
+                 STACK-SERVICE),"
+            );
+            return self.require_grant(GrantKind::Image, &repository, &subject);
+        }
         if path.is_some_and(|path| self.namespace(&path, &STACK_SEPARATORS).is_some())
             && !self.store.services().any(is_affected)
         {
@@ -42,6 +49,20 @@ impl Policy<'_> {
              stacks,"
         );
         self.require_grant(GrantKind::Image, &repository, &subject)
+    }
+
+    /// Returns another user's stack that has a better claim to `repository` than a pattern does.
+    ///
+    /// For the pattern `bank-*`, `bank-db` could only be named after a whole stack, so it is left
+    /// to the stack `bank`. `bank-pr7-web` also has a service's name, and is the user's.
+    pub(super) fn rival_stack(&self, repository: &str) -> Option<String> {
+        let (own, path) = (self.stack_named_in(repository)?, local_path(repository)?);
+        if path.strip_suffix('/') != Some(own.as_str()) || self.access.stacks.contains(&own) {
+            return None;
+        }
+        let mut shorter = own.rmatch_indices(STACK_SEPARATORS).map(|(end, _)| &own[..end]);
+        let stack = shorter.find(|name| self.store.stack_by_name(name).is_some())?;
+        (!self.manages(stack)).then(|| stack.to_owned())
     }
 
     /// Checks that `name` is not the name of an image that was built for another user's stack.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use prost::{DecodeError, Message};
 use shoal_proto::Feature;
-use shoal_proto::spec::image_name::{self, STACK_SEPARATORS, local_path};
+use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::{self, Access, ImageLimit, ImageOwner, ImageReader, TaskState, UserRole};
 
 use super::image::images;
@@ -32,18 +32,20 @@ impl Policy<'_> {
 
     pub(super) fn image_reader(&self) -> ImageReader {
         let stacks = self.store.stacks().map(|stack| &stack.spec.name);
-        let repositories = self.denied_repositories().into_iter();
-        ImageReader {
-            other_stacks: stacks.filter(|name| !self.manages(name)).cloned().collect(),
-            other_repositories: repositories
-                .filter(|one| self.stack_named_in(one).is_some())
-                .collect(),
-            ..self.stored_reader()
-        }
+        let (own, other_stacks): (Vec<_>, _) = stacks.cloned().partition(|name| self.manages(name));
+        let denied = self.denied_repositories().into_iter();
+        let denied = denied.filter(|one| self.stack_named_in(one).is_some());
+        // Creating the stack `bank-db` must not take over that image of the stack `bank`.
+        let namesakes = own.iter().flat_map(|name| [name.clone(), format!("{CLUSTER}/{name}")]);
+        let namesakes = namesakes.filter(|one| self.rival_stack(one).is_some());
+        let other_repositories = denied.chain(namesakes).collect();
+        let mut reader = ImageReader { other_stacks, other_repositories, ..self.stored_reader() };
+        add_missing(&mut reader.stacks, &own);
+        reader
     }
 
     /// Returns the user's stack that `repository` is named after.
-    fn stack_named_in(&self, repository: &str) -> Option<String> {
+    pub(super) fn stack_named_in(&self, repository: &str) -> Option<String> {
         self.namespace(&local_path(repository)?, &STACK_SEPARATORS).map(str::to_owned)
     }
 

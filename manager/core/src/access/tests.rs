@@ -281,6 +281,26 @@ fn privileged_service_of_an_admin_can_be_scaled_but_not_entered() {
 }
 
 #[test]
+fn pattern_does_not_take_the_images_of_a_shorter_stack() {
+    let cluster = &mut Cluster::default();
+    let access =
+        Access { stacks: vec!["a-*".into(), "a-x".into(), "pr-*".into()], ..deployer(&[]) };
+    for stack in ["a", "a-db"] {
+        deploy_as_admin(cluster, stack_spec(stack, &["web"]));
+        let policy = Policy::new(&cluster.store, &access);
+        for name in ["a-pr7-web", "cluster/a-pr7/web", "a-x", "pr-12", "pr-12-web"] {
+            assert_eq!(policy.check_tag(name), Ok(()), "{name}");
+        }
+        for name in ["a-db", "cluster/a-db"] {
+            assert_eq!(verdict(policy.check_tag(name)), format!("image={name}"));
+        }
+    }
+    let reader = Policy::new(&cluster.store, &access).image_reader();
+    assert_eq!(reader.other_repositories, ["a-db", "cluster/a-db"]);
+    assert!(reader.stacks.contains(&"a-db".to_owned()));
+}
+
+#[test]
 fn image_tags_belong_to_their_stack() {
     let cluster = &mut Cluster::default();
     let mut foreign = stack_spec("a-b", &["web", "db"]);

@@ -68,6 +68,38 @@ pub(super) async fn fetch(
     }
 }
 
+/// Downloads a layer that the store already has, to prove that the image's registry has it too.
+pub(super) async fn prove(
+    store: &Arc<Inner>,
+    chain: &SourceChain,
+    image: &Reference,
+    blob: &Blob,
+    diff_id: &Digest,
+    row: &LayerTracker,
+) -> Result<(), ImageError> {
+    let (_permit, counter) = (store.downloads.acquire().await, row.counter());
+    counter.rewind(0);
+    counter.set(LayerState::Downloading);
+    let (feed, source) = mpsc::channel(CHANNEL_CAPACITY);
+    let lease = Lease::new(store, vec![blob.digest.clone(), diff_id.clone()]);
+    let expected = Expected {
+        blob: Some((blob.digest.clone(), blob.size)),
+        diff_id: Some(diff_id.clone()),
+        ..Expected::default()
+    };
+    let unpacking = unpack(store, source, expected, lease);
+    let downloaded = chain.external_blob(blob, &feed, &counter).await;
+    drop(feed);
+    let unpacked = unpacking.await.map_err(|_| ImageError::Interrupted(image.familiar()))?;
+    downloaded?;
+    unpacked.map(|()| counter.set(LayerState::Done)).map_err(|error| match error {
+        IngestError::Other(error) => error,
+        IngestError::Content(source) => {
+            ImageError::Layer { image: image.familiar(), digest: blob.digest.clone(), source }
+        }
+    })
+}
+
 /// Downloads, verifies and unpacks a layer concurrently.
 async fn transfer(
     store: Arc<Inner>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use oci_spec::image::{Config, ImageConfiguration};
+use oci_spec::image::{Config, ImageConfiguration, RootFs};
 use shoal_image::Image;
 use shoal_proto::v1::{
     ContainerConfig, ContainerMountInfo, ContainerNetworkInfo, ContainerRecord, ContainerSpec,
@@ -51,7 +51,7 @@ pub(super) async fn add_task_images(node: &Node, shown: &mut [ContainerSummary])
         let image = match images.entry((node.images.snapshot_image_id(&task.id), one.image.clone()))
         {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(image_of(node, &task.id, &one.image).await),
+            Entry::Vacant(entry) => entry.insert(image_of(node, task, &one.image).await),
         };
         add_task_image(one, task, image.as_ref());
     }
@@ -103,12 +103,13 @@ fn labeled_ports(spec: &ContainerSpec) -> Vec<String> {
 }
 
 /// Returns the image that a task was created from. If its snapshot is gone, resolves `name`
-/// instead.
-async fn image_of(node: &Node, task: &str, name: &str) -> Option<Image> {
-    let snapshot = node.images.snapshot(task).await.ok().flatten();
+/// instead, unless a deployer chose an image: the task may have been denied that image.
+async fn image_of(node: &Node, task: &Task, name: &str) -> Option<Image> {
+    let snapshot = node.images.snapshot(&task.id).await.ok().flatten();
     match snapshot.and_then(|(_, image)| image) {
         Some(image) => Some(image),
-        None => node.images.resolve(name).await.ok().flatten(),
+        None if !task.image_limits.is_empty() => None,
+        None => container::image_mounts::resolve_local(node, name).await.ok().flatten(),
     }
 }
 
@@ -336,7 +337,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     let _ = task::expand_templates(node, &mut task);
     let mut summary = task_summary(node, &task);
     let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
-    let image = image_of(node, &task.id, &spec.image).await;
+    let image = image_of(node, &task, &spec.image).await;
     if let Some(summary) = &mut summary {
         add_task_image(summary, &task, image.as_ref());
     }
@@ -349,7 +350,9 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
         ..ContainerConfig::default()
     };
     let image_id = image.as_ref().map(|image| image.id.to_string()).unwrap_or_default();
-    let image = image.map(|image| image.config).unwrap_or_default();
+    let mut image = image.map(|image| image.config).unwrap_or_default();
+    // The task's deployer receives this unredacted, but only admins may see layers and history.
+    image.set_rootfs(RootFs::default()).set_history(None);
     let networks = task_endpoints(node, &task);
     let first = networks.first().cloned().unwrap_or_default();
     let checks = node.health_results.get(&task.id);
