@@ -27,6 +27,8 @@ pub(super) struct Login {
     is_known: bool,
     password: Vec<u8>,
     fingerprint: Digest,
+    /// Identifies the user name and the password file's entry, whether or not the name is known.
+    pub(super) account: u64,
 }
 
 impl BasicAuth {
@@ -51,7 +53,8 @@ impl BasicAuth {
         for part in [&[u8::from(is_known)][..], user.hash.as_bytes(), &name, b":", &password] {
             digest.update(part);
         }
-        Some(Login { user, is_known, password, fingerprint: digest.finish() })
+        let account = shoal_proto::stable_hash([user.hash.as_bytes(), &name].concat());
+        Some(Login { user, is_known, password, fingerprint: digest.finish(), account })
     }
 }
 

@@ -19,7 +19,7 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Endings of the headers in which proxies and CDNs pass on the client's address, such as
 /// `True-Client-IP`, `CF-Connecting-IP` and `X-Original-Forwarded-For`.
-const ADDRESS_SUFFIXES: [&str; 18] = [
+const ADDRESS_SUFFIXES: [&str; 19] = [
     "client-ip",
     "clientip",
     "client-address",
@@ -36,6 +36,7 @@ const ADDRESS_SUFFIXES: [&str; 18] = [
     "remote-ip",
     "socketip",
     "source-ip",
+    "true-ip",
     "user-ip",
     "viewer-address",
 ];

@@ -2,10 +2,12 @@
 //!
 //! An attempt counts as a failure from the moment it arrives, and is refunded if the password is
 //! correct. Canceling a request therefore gains nothing. Requests of one client with the same
-//! credentials share one attempt, so a browser may send any number of them at once.
+//! credentials share one attempt, so a browser may send any number of them at once. Repeating a
+//! recent wrong password is not a guess, and is not counted.
 
 mod failures;
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -30,12 +32,14 @@ pub(super) struct PasswordChecks {
 
 struct Queue {
     checks: FairSlots<Arc<Check>>,
+    /// The last [`MAX_CHECKS`] failed checks. A client with an outdated password repeats it.
+    rejected: VecDeque<Arc<Check>>,
     has_worker: bool,
 }
 
 impl Default for Queue {
     fn default() -> Self {
-        Self { checks: FairSlots::new(MAX_CHECKS), has_worker: false }
+        Self { checks: FairSlots::new(MAX_CHECKS), rejected: VecDeque::new(), has_worker: false }
     }
 }
 
@@ -49,7 +53,7 @@ impl PasswordChecks {
     /// Returns whether `login` is valid. A client that is over its limit learns nothing, not even
     /// from the cache, which would let it guess without the cost of bcrypt.
     pub(super) async fn verify(self: &Arc<Self>, client: IpAddr, login: Login) -> Outcome {
-        if !self.failures.is_over_limit(client) && login.is_cached() {
+        if !self.failures.is_over_limit(client, login.account) && login.is_cached() {
             return Ok(());
         }
         let Some(mut outcome) = self.enqueue(host_key(client), login)? else { return Ok(()) };
@@ -66,16 +70,16 @@ impl PasswordChecks {
     ) -> Result<Option<watch::Receiver<Option<Outcome>>>, Rejection> {
         let mut queue = self.queue.lock();
         let is_same = |check: &&Arc<Check>| check.client == client && check.login.is_same(&login);
-        if let Some(check) = queue.checks.iter().find(is_same) {
+        if let Some(check) = queue.checks.iter().chain(&queue.rejected).find(is_same) {
             return Ok(Some(check.outcome.subscribe()));
         }
-        if self.failures.is_over_limit(client) {
+        if self.failures.is_over_limit(client, login.account) {
             return Err(Rejection::TooManyLogins);
         }
         if login.is_cached() {
             return Ok(None);
         }
-        self.failures.charge(client);
+        self.failures.charge(client, login.account);
         let (outcome, receiver) = watch::channel(None);
         queue.checks.add(client, Arc::new(Check { client, login, outcome }));
         if !std::mem::replace(&mut queue.has_worker, true) {
@@ -91,7 +95,10 @@ impl PasswordChecks {
             let mut queue = self.queue.lock();
             queue.checks.remove_if(|other| Arc::ptr_eq(other, &check));
             if is_valid {
-                self.failures.refund(check.client);
+                self.failures.refund(check.client, check.login.account);
+            } else {
+                queue.rejected.truncate(MAX_CHECKS - 1);
+                queue.rejected.push_front(check.clone());
             }
             check
                 .outcome
@@ -104,8 +111,11 @@ impl PasswordChecks {
     fn next(&self) -> Option<Arc<Check>> {
         let mut queue = self.queue.lock();
         queue.checks.remove_if(|check| check.outcome.is_closed());
-        let next =
-            queue.checks.iter().min_by_key(|check| self.failures.recent(check.client)).cloned();
+        let next = queue
+            .checks
+            .iter()
+            .min_by_key(|check| self.failures.recent(check.client, check.login.account))
+            .cloned();
         queue.has_worker = next.is_some();
         next
     }
@@ -162,6 +172,25 @@ mod tests {
         fixture.work();
         assert_eq!(user.join_all().await, [Ok(())]);
         assert_eq!(fixture.verify(1, "secret").await, Err(Rejection::TooManyLogins));
+    }
+
+    #[tokio::test]
+    async fn an_outdated_password_or_a_guesser_locks_out_no_other_user() {
+        let fixture = Fixture::new();
+        let first =
+            fixture.send(["secret", "old"].map(|one| (1, one.to_owned())).into_iter()).await;
+        fixture.work();
+        first.join_all().await;
+        for _ in 0..200 {
+            assert_eq!(fixture.verify(1, "old").await, Err(Rejection::Unauthenticated));
+        }
+        assert_eq!(fixture.verify(1, "secret").await, Ok(()));
+
+        let other_route = Fixture { checks: fixture.checks.clone(), ..Fixture::new() };
+        fixture.checks.queue.lock().has_worker = true;
+        drop(other_route.send((0..MAX_FAILURES).map(|guess| (1, guess.to_string()))).await);
+        assert_eq!(other_route.verify(1, "secret").await, Err(Rejection::TooManyLogins));
+        assert_eq!(fixture.verify(1, "secret").await, Ok(()));
     }
 
     #[tokio::test]
