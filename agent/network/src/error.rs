@@ -22,6 +22,9 @@ pub enum NetworkError {
         /// Description of the process, container or service that holds the port, if known.
         owner: Option<String>,
     },
+    /// A requested interface name is invalid.
+    #[error(transparent)]
+    Interface(#[from] shoal_proto::net::interface::InterfaceError),
     /// The proxy did not confirm a configuration change.
     #[error("timed out waiting for the proxy to apply the latest configuration")]
     ProxyTimeout,

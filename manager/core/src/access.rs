@@ -64,6 +64,8 @@ pub enum Denied {
         "permission denied: {subject} belongs to {owner}, and no grant overrides that; {remedy}"
     )]
     Owned { subject: String, owner: String, remedy: String },
+    #[error("the field {field} has a value that this version of Shoal does not define")]
+    UnknownValue { field: String },
     /// The change set cannot be applied, so its result cannot be checked.
     #[error(transparent)]
     Conflict(#[from] Conflict),

@@ -27,6 +27,7 @@ pub(crate) fn denied_status(denied: Denied, user: &User) -> Status {
             ("role", "admin".to_owned())
         }
         Denied::Conflict(conflict) => return ProposeError::Conflict(conflict).into(),
+        Denied::UnknownValue { .. } => return Status::invalid_argument(status.message()),
         Denied::Stack { stack, .. } => ("stack", stack),
         Denied::Grant { grant, .. } => ("grant", grant.to_string()),
     };

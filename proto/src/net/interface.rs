@@ -54,7 +54,7 @@ pub fn options(interface: &InterfaceSpec) -> BTreeMap<&'static str, String> {
 pub fn device_name(text: &str) -> Result<String, InterfaceError> {
     let is_valid = (1..=15).contains(&text.len())
         && !["lo", ".", ".."].contains(&text)
-        && !text.contains(|c: char| c == '/' || c == ':' || c.is_whitespace());
+        && !text.contains(|c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control());
     match is_valid {
         true => Ok(text.to_owned()),
         false => Err(InterfaceError::Name(text.to_owned())),

@@ -1,5 +1,6 @@
 //! A deployer's ports, host names, quota and ulimits, checked by what a client or task observes.
 
+use shoal_proto::v1::{GetServiceRequest, InterfaceSpec, ServiceSpec, UpdateServiceRequest};
 use shoal_tests::{Agent, Host, TestCluster, serial_guard, skip, until};
 
 use super::deployer::TokenUser;
@@ -66,6 +67,7 @@ fn deployer_takes_only_granted_ports_and_hosts_and_stays_within_its_quota() {
     cannot_wait_for_a_host_port(&scene);
     keeps_a_granted_port_without_the_grant(&scene);
     cannot_take_what_another_stack_had(&scene);
+    cannot_send_what_no_compose_file_can(&scene);
     cannot_raise_ulimits(&scene);
     cannot_exceed_its_quota(&scene);
 }
@@ -133,6 +135,35 @@ fn cannot_take_what_another_stack_had(scene @ Scene { agent, ci, .. }: &Scene<'_
     scene.admin(&scene.suggestion(&line));
     ci.must(&line);
     scene.answers("bank.test", 80, "shop");
+}
+
+fn cannot_send_what_no_compose_file_can(scene @ Scene { agent, ci, .. }: &Scene<'_>) {
+    ci.must(&deploy(agent, "shop", "ports: ['7001:80']"));
+    let _ = agent.host.run("ip", &["link", "add", "victim", "type", "bridge"]);
+    let edits: [fn(&mut ServiceSpec); 3] = [
+        |spec| (spec.ports[0].protocol, spec.ports[0].published_port) = (99, 8443),
+        |spec| spec.task.as_mut().unwrap().restart.get_or_insert_default().condition = 99,
+        |spec| {
+            let interface = InterfaceSpec { name: "a\nvictim".to_owned(), ..Default::default() };
+            spec.task.as_mut().unwrap().networks[0].interface = Some(interface);
+        },
+    ];
+    for edit in edits {
+        let updated = agent.with_api_client(&ci.token, async |client| {
+            let (mut control, service) = (client.control.clone(), "shop_web".to_owned());
+            let found = control.get_service(GetServiceRequest { service: service.clone() }).await;
+            let mut spec = found.unwrap().into_inner().service.unwrap().spec;
+            edit(spec.as_mut().unwrap());
+            control
+                .update_service(UpdateServiceRequest { service, spec, ..Default::default() })
+                .await
+        });
+        assert_eq!(updated.unwrap_err().code(), tonic::Code::InvalidArgument);
+    }
+    ci.must("service update --force shop_web");
+    scene.answers("node", 7001, "shop");
+    scene.answers("node", 8443, "");
+    assert!(agent.host.run("ip", &["link"]).contains("victim"));
 }
 
 fn cannot_raise_ulimits(Scene { agent, ci, .. }: &Scene<'_>) {

@@ -170,6 +170,10 @@ impl Engine {
         let published = default_route_index(requests, |request| request.network.lan.is_none());
         let requested_names: Vec<&str> =
             requests.iter().filter_map(|request| request.settings.name.as_deref()).collect();
+        // The names go into the state file, whose lines name host interfaces to delete.
+        for name in &requested_names {
+            shoal_proto::net::interface::device_name(name)?;
+        }
         let mut plan = InterfacePlan { removed, kept, new: Vec::new(), interfaces: Vec::new() };
         for (number, request) in requests.iter().enumerate() {
             let AttachRequest { network, settings, .. } = request;

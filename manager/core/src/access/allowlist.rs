@@ -2,7 +2,7 @@
 //! denied until it is listed here. The values of some listed fields are checked separately.
 
 use prost::{Message, Name};
-use prost_reflect::{DynamicMessage, ReflectMessage as _, Value};
+use prost_reflect::{DynamicMessage, Kind, ReflectMessage as _, Value};
 use shoal_proto::api::json::DESCRIPTORS;
 
 use super::{Denied, Policy};
@@ -107,27 +107,41 @@ impl Policy<'_> {
         let decode =
             |descriptor| DynamicMessage::decode(descriptor, &*message.encode_to_vec()).ok();
         let Some(message) = descriptor.and_then(decode) else { return self.require_host(M::NAME) };
-        match unlisted_field(&Value::Message(message)) {
-            Some(field) => self.require_host(&format!("the setting {field}")),
+        match unlisted(&Value::Message(message)) {
+            Some(Unlisted::Field(field)) => self.require_host(&format!("the setting {field}")),
+            Some(Unlisted::Value(field)) => Err(Denied::UnknownValue { field }),
             None => Ok(()),
         }
     }
 }
 
-/// Returns the name of the first field in `value` that is set but not allowed.
-fn unlisted_field(value: &Value) -> Option<String> {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Unlisted {
+    /// A field that is set but not allowed.
+    Field(String),
+    /// A field with an undefined enum value. Nodes would read it as the default, while comparisons
+    /// with other objects, such as that of two ports' protocols, would see a difference.
+    Value(String),
+}
+
+/// Returns the first field in `value` that a deployer may not set as it is.
+fn unlisted(value: &Value) -> Option<Unlisted> {
     match value {
-        Value::List(items) => items.iter().find_map(unlisted_field),
-        Value::Map(entries) => entries.values().filter_map(unlisted_field).min(),
+        Value::List(items) => items.iter().find_map(unlisted),
+        Value::Map(entries) => entries.values().filter_map(unlisted).min(),
         Value::Message(message) => {
             let descriptor = message.descriptor();
             let allowed = ALLOWED.iter().find(|(name, _)| *name == descriptor.name());
             let allowed = allowed.map_or("", |(_, fields)| fields);
             message.fields().find_map(|(field, value)| {
-                match allowed.split(' ').any(|name| name == field.name()) {
-                    true => unlisted_field(value),
-                    false => Some(field.name().to_owned()),
+                if !allowed.split(' ').any(|name| name == field.name()) {
+                    return Some(Unlisted::Field(field.name().to_owned()));
                 }
+                let Kind::Enum(known) = field.kind() else { return unlisted(value) };
+                let values = value.as_list().unwrap_or(std::slice::from_ref(value));
+                let mut numbers = values.iter().filter_map(Value::as_enum_number);
+                let is_unknown = numbers.any(|number| known.get_value(number).is_none());
+                is_unknown.then(|| Unlisted::Value(field.full_name().to_owned()))
             })
         }
         _ => None,

@@ -1,6 +1,6 @@
 //! Limits what a deployer can make the managers store.
 //!
-//! The quota applies to everything that the token manages, whoever wrote it, so that creating more
+//! The quota applies to everything that the token manages, by any author, so that creating more
 //! stacks does not multiply it. Usage is computed from the store and is not recorded.
 
 use prost::Message as _;
@@ -26,7 +26,7 @@ const LIMITS: [(GrantKind, u64); 3] = [
 /// Numbers of bytes, objects and tasks.
 #[derive(Default)]
 struct Usage {
-    /// What the user has asked for, without revisions and objects that are being removed.
+    /// The desired state, without revisions and objects that are being removed.
     current: [u64; 3],
     /// Everything that is stored.
     total: [u64; 3],

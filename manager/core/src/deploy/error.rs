@@ -128,7 +128,7 @@ pub enum DeployError {
         service: String,
         /// The port and its protocol.
         port: String,
-        /// What the agent uses the port for.
+        /// The port's purpose in the agent.
         purpose: String,
         /// The node's name.
         node: String,

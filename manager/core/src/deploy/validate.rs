@@ -11,12 +11,12 @@ use std::time::SystemTime;
 use ipnet::IpNet;
 
 use shoal_proto::net::port::format_range;
-use shoal_proto::net::{dual_stack, resolver};
+use shoal_proto::net::{dual_stack, interface, resolver};
 use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
-    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, ServiceSpec, StackSpec,
-    TaskSpec, service_mode,
+    ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, PublishMode, ServiceSpec,
+    StackSpec, TaskSpec, service_mode,
 };
 
 use super::DeployError;
@@ -151,6 +151,9 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     volumes(&object, &task)?;
     super::routes::validate(&object, spec)?;
     generic_reservations(&object, &task.generic_reservations)?;
+    for settings in task.networks.iter().filter_map(|attached| attached.interface.as_ref()) {
+        interface::check(settings).map_err(|error| invalid(&object, error.to_string()))?;
+    }
     if let Some(container) = &task.container {
         if !container.name.is_empty() && !is_name(&container.name) {
             let rule = format!("container name {:?}: {NAME_RULE}", container.name);
@@ -261,6 +264,12 @@ pub(super) fn completions(service: &str, completions: u64) -> Result<(), SpecErr
 fn ports(object: &str, ports: &[PortSpec]) -> Result<(), SpecError> {
     let mut numbered = Vec::new();
     for port in ports {
+        if PortProtocol::try_from(port.protocol).is_err()
+            || PublishMode::try_from(port.mode).is_err()
+        {
+            let rule = format!("port {} has an unknown protocol or mode", port.target_port);
+            return Err(invalid(object, rule));
+        }
         if !port.has_valid_numbers() {
             let rule = format!(
                 "port {}:{} is not between 1 and 65535",
