@@ -27,6 +27,8 @@ pub enum Feature {
     OverlayAddresses,
     /// Services record [`crate::v1::ImageLimit`]s.
     ImageLimits,
+    /// Revisions record whether they add ingress ports.
+    NewPorts,
 }
 
 impl Feature {
@@ -40,6 +42,7 @@ impl Feature {
             | Self::AlertDetails
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses
+            | Self::NewPorts
             | Self::ImageLimits => 10,
         };
         protocol >= since

@@ -172,7 +172,16 @@ impl Control {
                 // Tasks on a down or drained node must be rescheduled.
                 Object::Node(node) => {
                     let there = store.node_tasks(node.id).map(|task| task.service);
-                    for service in there.chain(self.dependents.global()) {
+                    let old = match event {
+                        Event::Put { old: Some(Object::Node(old)), .. } => Some(old),
+                        _ => None,
+                    };
+                    // A port conflict that begins or ends decides the outcome of an update.
+                    let both = old.into_iter().chain([node]);
+                    let conflicts = both.flat_map(|node| &node.status.port_conflicts);
+                    let refused =
+                        conflicts.filter_map(|one| one.service_id.parse::<ServiceId>().ok());
+                    for service in there.chain(refused).chain(self.dependents.global()) {
                         self.services.insert(service);
                         self.settled.remove(&service);
                     }

@@ -13,6 +13,7 @@ mod job;
 mod leader_state;
 mod long_running;
 mod network_recreation;
+mod new_ports;
 mod new_task;
 mod reaper;
 mod rebalance;
@@ -35,7 +36,8 @@ pub use leader_state::LeaderState;
 pub use rebalance::rebalance;
 pub(crate) use restart::retry_now;
 
-use crate::clock_random::Context;
+use crate::clock_random::{Context, earliest};
+use crate::revision;
 use crate::store::{Change, Changes, Object, Service, ServiceMode, Stack, Store, Task};
 use fencing::Lost;
 
@@ -51,10 +53,15 @@ pub fn reconcile_service(
     if service.removing {
         return removal::reconcile_service(store, service, leader_state, context, changes);
     }
-    match service.is_job() {
-        true => job::reconcile(store, service, leader_state, context, changes),
-        false => long_running::reconcile(store, service, leader_state, context, changes),
+    if service.is_job() {
+        return job::reconcile(store, service, leader_state, context, changes);
     }
+    let (is_rolled_back, check_at) =
+        new_ports::reconcile(store, service, leader_state, context, changes);
+    if is_rolled_back {
+        return None;
+    }
+    earliest(check_at, long_running::reconcile(store, service, leader_state, context, changes))
 }
 
 /// Runs one reconciliation step for a stack: removes what it no longer needs, and recreates
@@ -121,7 +128,7 @@ fn completed_slots(store: &Store, service: &Service) -> u64 {
 /// Returns whether all tasks are up to date and starting or running, so that normal task progress
 /// needs no reconciliation.
 pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
-    if service.removing {
+    if service.removing || revision::with_new_ports(store, service).is_some() {
         return false;
     }
     if service.is_job() {

@@ -13,15 +13,18 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     Health, JobStatus, PortSpec, PublishMode, ServiceSpec, TaskState, UpdateState, UpdateStatus,
 };
-use shoal_proto::{ServiceId, StackId};
+use shoal_proto::{Feature, ServiceId, StackId};
 
 use crate::clock_random::Context;
 use crate::store::{
     Changes, Key, Meta, Object, Revision, RevisionId, Service, ServiceMode, Store, Task,
 };
+use crate::upgrade::cluster_protocol;
 
 /// Maximum number of revisions kept per service, including the current revision.
 pub const MAX_REVISIONS: usize = 10;
+/// Start of the origin of a revision that restores another.
+pub(crate) const ROLLBACK_ORIGIN: &str = "rolled back to revision";
 /// How long a task that follows a failure must run to count as working.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -39,16 +42,21 @@ impl RevisedService {
     pub fn put(self, store: &Store, context: &Context<'_>, changes: &mut Changes) {
         let Self { service, revision } = self;
         let kept: Vec<_> = store.revisions(service.id).collect();
+        let tracks_ports = !service.is_job() && Feature::NewPorts.is_in(cluster_protocol(store));
         match store.service(service.id) {
             None => changes.create(context, service),
             Some(old) if **old != service => changes.update(context, service),
             Some(_) => {}
         }
-        if let Some(revision) = revision {
+        if let Some(mut revision) = revision {
             let last = kept.last().filter(|last| last.spec_version != revision.spec_version);
-            if let Some(last) = last.filter(|last| has_failed(store, last, context.now)) {
+            let failed = last.filter(|last| has_failed(store, last, context.now));
+            if let Some(last) = failed {
                 changes.update(context, Revision { failed: true, ..(***last).clone() });
             }
+            let known = known_ports(store, revision.id.service, failed.map(|last| last.id));
+            revision.has_new_ports =
+                tracks_ports && revision.spec.ports.iter().any(|port| is_new(port, &known));
             for old in &kept[..kept.len().saturating_sub(MAX_REVISIONS - 1)] {
                 changes.delete(&Object::Revision(Arc::clone(old)));
             }
@@ -99,7 +107,55 @@ fn revision_of(service: &Service, number: u64, origin: &str) -> Revision {
         spec_version: service.spec_version,
         origin: origin.to_owned(),
         failed: false,
+        has_new_ports: false,
     }
+}
+
+/// Returns the ports of the latest revision that has converged, and of later revisions that added
+/// none. `failing` is about to be marked as failed.
+fn known_ports(store: &Store, service: ServiceId, failing: Option<RevisionId>) -> Vec<&PortSpec> {
+    let mut ports = Vec::new();
+    for revision in store.revisions(service).rev().filter(|one| !one.has_new_ports) {
+        ports.extend(&revision.spec.ports);
+        if !revision.failed && Some(revision.id) != failing {
+            break;
+        }
+    }
+    ports
+}
+
+/// Returns whether `port` is an ingress port that opens more on the nodes than the `known` ports.
+fn is_new(port: &PortSpec, known: &[&PortSpec]) -> bool {
+    let covers = |old: &&PortSpec| {
+        let has_numbers = match (old.chosen_ports(), port.chosen_ports()) {
+            (Some(had), Some(has)) => had.contains(has.start()) && had.contains(has.end()),
+            (None, None) => old.target_port == port.target_port,
+            _ => false,
+        };
+        has_numbers
+            && (old.mode(), old.protocol()) == (port.mode(), port.protocol())
+            && (old.address().is_none() || old.address() == port.address())
+    };
+    port.mode() == PublishMode::Ingress && !known.iter().any(covers)
+}
+
+/// Returns the service's latest revision if it has ingress ports that have not yet converged.
+pub(crate) fn with_new_ports<'a>(store: &'a Store, service: &Service) -> Option<&'a Arc<Revision>> {
+    store.revisions(service.id).next_back().filter(|latest| latest.has_new_ports)
+}
+
+/// Returns the published ingress ports with which the service has not yet converged.
+pub(crate) fn new_ports(store: &Store, service: &Service) -> Vec<PortSpec> {
+    if with_new_ports(store, service).is_none() {
+        return Vec::new();
+    }
+    let known = known_ports(store, service.id, None);
+    let new = service.spec.ports.iter().enumerate().filter(|(_, port)| is_new(port, &known));
+    new.map(|(index, port)| PortSpec {
+        published_port: service.allocated_port(index).unwrap_or(port.published_port),
+        ..port.clone()
+    })
+    .collect()
 }
 
 /// Returns whether the latest revision has failed tasks and no working task. A revision whose
@@ -288,7 +344,7 @@ pub fn roll_back_to(
     {
         set_replicas(&mut spec, replicas);
     }
-    let origin = format!("rolled back to revision {}", revision.id.number);
+    let origin = format!("{ROLLBACK_ORIGIN} {}", revision.id.number);
     let mut revised = with_spec(store, service, spec, &origin, context);
     let new = &mut revised.service;
     let is_changed = new.spec_version != service.spec_version;

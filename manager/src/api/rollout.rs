@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
 
-use shoal_core::orchestrator::rollout::{self, RolloutOutcome, RolloutTarget};
+use shoal_core::orchestrator::rollout::{
+    self, PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY, RolloutOutcome, RolloutTarget,
+};
 use shoal_core::store::{Object, Store};
 use shoal_proto::ServiceId;
 use shoal_proto::api::time::{std_duration, system_time};
@@ -23,11 +25,6 @@ use crate::raft::{Commit, Raft};
 const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Fallback polling interval, because a manager without a leader receives no commits.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Time allowed for the nodes to report a conflict for a new ingress port.
-const PORT_REPORT_DELAY: Duration = Duration::from_secs(3);
-/// How long a port conflict must last to fail a rollout. A report can be outdated for up to 10
-/// seconds, until the node retries the port.
-const PORT_CONFLICT_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum monitor period.
 const MAX_MONITOR: Duration = Duration::from_secs(86_400);
 
@@ -65,7 +62,11 @@ fn evaluate(store: &Store, awaited: &[RolloutTarget]) -> (RolloutStatus, bool) {
         let conflicts = rollout::port_conflicts(store, service);
         let is_converged = outcome == RolloutOutcome::Converged;
         all_converged &= is_converged && conflicts.is_empty();
-        others_converged &= is_converged || !conflicts.is_empty();
+        others_converged &= match conflicts.is_empty() {
+            true => is_converged,
+            // The failure is reported once the rollback finishes.
+            false => !rollout::awaits_port_rollback(store, service),
+        };
         match outcome {
             RolloutOutcome::Failed(reasons) => failures.extend(reasons),
             RolloutOutcome::InProgress(reasons) if conflicts.is_empty() => missing.extend(reasons),
@@ -117,11 +118,13 @@ pub(super) fn stream(raft: Raft, request: WatchRolloutRequest) -> Result<Statuse
             let (store, mut commits) = raft.commits();
             let (mut status, waits_for_ports) = evaluate(&store, &awaited);
             let uptime = running_for(&store, &awaited);
-            drop(store);
             conflict_since = waits_for_ports.then(|| conflict_since.unwrap_or_else(Instant::now));
             if conflict_since.is_some_and(|since| since.elapsed() >= PORT_CONFLICT_TIMEOUT) {
                 status.set_state(RolloutState::Failed);
+                let hint = |one| rollout::port_rollback_hint(&store, one);
+                status.reasons.extend(awaited.iter().filter_map(hint));
             }
+            drop(store);
             if status.state() == RolloutState::Done {
                 // Time that the tasks have already been running counts toward the monitor period.
                 let begun = || {

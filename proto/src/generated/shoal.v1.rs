@@ -32995,6 +32995,9 @@ pub struct Revision {
     /// rollback skips such revisions.
     #[prost(bool, tag = "7")]
     pub failed: bool,
+    /// Whether the revision adds ingress ports, and has not yet converged without a conflict for them.
+    #[prost(bool, tag = "8")]
+    pub has_new_ports: bool,
 }
 impl ::prost::Name for Revision {
     const NAME: &'static str = "Revision";

@@ -227,9 +227,9 @@ fn holder_keeps_its_port_through_create_update_and_rollback() {
 
     thread::scope(|scope| {
         let client = &client;
-        // These conflicts fail no task, or end in an automatic rollback.
+        // These conflicts end in an automatic rollback, or leave a task waiting.
         for (own, added, expected) in [
-            (7001, "8001:81", "port 8001/tcp is in use by "),
+            (7001, "8001:81", "was rolled back: on node m1, port 8001/tcp is in use by "),
             (7002, "target=81,mode=host,published=8002", "was rolled back"),
             (7003, "target=81,mode=host,published=8003", "8003/tcp in use by service bank_db"),
         ] {

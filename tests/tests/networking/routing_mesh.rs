@@ -505,5 +505,28 @@ fn service_reports_port_conflict_on_another_node() {
     let client = cluster.switch.host(9);
     let probe = ["nc", "-w", "1", other.host.address(), "8080"];
     assert_eq!(client.run("busybox", &probe), "own\n", "the host process should keep the port");
+
+    let update = |options: &[&'static str]| [&["service", "update"], options, &["web"]].concat();
+    let responds = |port| {
+        let url = format!("http://{}:{port}/", agent.host.address());
+        let status = || client.run("curl", &["-sm3", "-o/dev/null", "-w%{http_code}", &url]);
+        until(&format!("port {port} responds"), status, |status| status == "404");
+    };
+    agent.must(&update(&["--publish-rm", "80", "--publish-add", "8081:80"]));
+    let held = ["--publish-rm", "80", "--publish-add", "8080:80"];
+    let options = [&held[..], &["--update-failure-action", "rollback"]].concat();
+    let failed = agent.expect_exit(1, &update(&options));
+    assert!(failed.stderr.contains("was rolled back"), "{failed:#?}");
+    responds(8081);
+    let failed = agent.expect_exit(1, &update(&held));
+    assert!(failed.stderr.contains("\"ctl service rollback web\""), "{failed:#?}");
+
+    // Once the service has converged with the port, a conflict is only a warning.
+    agent.must(&["node", "update", "--availability", "drain", "w1"]);
+    agent.must(&update(&[]));
+    agent.must(&["node", "update", "--availability", "active", "w1"]);
+    let updated = agent.expect_exit(0, &update(&["--force", "--update-monitor", "0s"]));
+    assert!(updated.stderr.contains(line_text), "{updated:#?}");
+    responds(8080);
     agent.must(&["service", "rm", "web"]);
 }

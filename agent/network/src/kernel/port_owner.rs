@@ -109,7 +109,16 @@ fn address(line: &str) -> Option<IpAddr> {
 /// Describes the port's listener, as in `nginx (pid 4711, nginx.service) at 0.0.0.0:80`. Returns
 /// `None` if no listener is found.
 pub fn owner(protocol: Protocol, port: u16) -> Option<String> {
-    let (inode, address) = listening(protocol, port).into_iter().next()?;
+    owner_at(protocol, port, |_| true)
+}
+
+/// Like [`owner`], but only for a listener whose address `matches`.
+pub(crate) fn owner_at(
+    protocol: Protocol,
+    port: u16,
+    matches: impl Fn(IpAddr) -> bool,
+) -> Option<String> {
+    let (inode, address) = listening(protocol, port).into_iter().find(|(_, at)| matches(*at))?;
     let mut programs = PROCESS_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
     let search = || PROCESS_BUDGET.spend(|deadline| find_process(&inode, deadline));

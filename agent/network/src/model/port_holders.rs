@@ -109,6 +109,14 @@ impl Holdings {
         })
     }
 
+    /// Returns the parts of `port` that `holder` has on the same address.
+    pub(crate) fn parts_of(&self, holder: &PortHolder, port: &PublishedPort) -> Vec<PortRange> {
+        let own = self
+            .overlapping(port)
+            .filter(|held| held.holder.is(holder) && held.port.host_ip == port.host_ip);
+        own.filter_map(|held| held.port.host_range().intersection(port.host_range())).collect()
+    }
+
     /// Splits `port` into the parts that `holder` may open and the parts that it may not. `self`
     /// lists the ports that are already forwarded, and `claimed` the claimed and reserved ports.
     pub(crate) fn split(

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, UdpSocket};
 
+use shoal_proto::net::port::addresses_overlap;
+
 use super::Proxy;
 use super::published_ports::Backends;
 use super::sockets::{ListenAddr, is_in_use};
 use crate::error::NetworkError;
-use crate::kernel::port_owner::owner;
+use crate::kernel::port_owner::owner_at;
 use crate::model::desired::{Desired, HostPorts, PortMode, Protocol, PublishedPort, Service};
 use crate::model::port_holders::{Holding, Holdings, PortHolder};
 use crate::model::port_range::PortRange;
@@ -125,11 +127,21 @@ impl Proxy {
             match self.listen(&port) {
                 Ok(opened) => sockets.extend(opened),
                 Err(error) => {
-                    let mut open = self.sockets.all().map(|(listen_addr, _)| listen_addr);
-                    let is_own = error.kind() == ErrorKind::AddrInUse
-                        && open.any(|one| one.overlaps(&port) && !self.gateways.contains(one));
-                    if !is_own {
+                    let open = self.sockets.all().map(|(listen_addr, _)| listen_addr);
+                    let own =
+                        open.filter(|one| one.overlaps(&port) && !self.gateways.contains(*one));
+                    let own: Vec<_> = own.map(|one| one.port().2).collect();
+                    if error.kind() != ErrorKind::AddrInUse || own.is_empty() {
                         return Err(bind_error(&port, error));
+                    }
+                    // A wider address can also cover the address of a host process.
+                    let is_foreign = |at: IpAddr| {
+                        port.bind_ip().is_none()
+                            && port.host_ip.is_none_or(|ip| ip.is_ipv4() == at.is_ipv4())
+                            && own.iter().all(|ip| !addresses_overlap(*ip, Some(at)))
+                    };
+                    if let Some(owner) = owner_at(port.protocol, port.published, is_foreign) {
+                        return Err(port_in_use(&port, Some(owner)));
                     }
                 }
             }
@@ -165,13 +177,23 @@ impl Proxy {
     /// Opens the ports of the desired state that their services may hold.
     pub(super) fn open_ports(&mut self, desired: &Desired) -> PortOutcome {
         self.ports.clear();
-        self.unclaimed = Holdings::default();
+        let before = std::mem::take(&mut self.unclaimed);
         self.unbound.retain(desired);
         let (claimed, mut held) = (self.claimed(), Holdings::default());
         let mut outcome = PortOutcome::default();
-        for (service, port) in requests(desired) {
+        let requests = requests(desired);
+        // A service keeps an open ingress port against other ingress ports while it requests it.
+        let mut kept = claimed.clone();
+        for (service, port) in requests.iter().filter(|(_, port)| port.mode == PortMode::Ingress) {
             let holder = service.holder();
-            let (free, obstacles) = held.split(&claimed, &holder, port);
+            for part in before.parts_of(&holder, port) {
+                kept.insert(&holder, &port.slice(part));
+            }
+        }
+        for (service, port) in requests {
+            let holder = service.holder();
+            let taken = if port.mode == PortMode::Ingress { &kept } else { &claimed };
+            let (free, obstacles) = held.split(taken, &holder, port);
             let cause =
                 |rival: Option<Holding>| rival.map_or(RefusalCause::Unneeded, RefusalCause::Held);
             let mut refused: Vec<_> =
@@ -321,7 +343,10 @@ fn held_error(port: &PublishedPort, held: &Holding) -> NetworkError {
 fn bind_error(port: &PublishedPort, source: io::Error) -> NetworkError {
     let PublishedPort { protocol, published, host_ip, .. } = *port;
     match source.kind() {
-        ErrorKind::AddrInUse => port_in_use(port, owner(protocol, published)),
+        ErrorKind::AddrInUse => {
+            let overlaps = |at| addresses_overlap(Some(at), host_ip);
+            port_in_use(port, owner_at(protocol, published, overlaps))
+        }
         _ => NetworkError::Port { port: published, protocol, address: host_ip, source },
     }
 }

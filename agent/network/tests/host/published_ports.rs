@@ -115,6 +115,11 @@ pub(crate) fn host_process_keeps_its_bound_port() {
                 *count == 1
             })
             .await;
+            let mut contested = desired.clone();
+            let ports = vec![published(8080)];
+            contested.services.push(Service { id: "a".to_owned(), ports, ..Service::default() });
+            engine.apply(&contested).await.unwrap();
+            assert_eq!(response(), "container", "{kind}: a service with a lower ID took the port");
             engine.detach("one").await.unwrap();
             engine.remove_all().await.unwrap();
         });
@@ -162,6 +167,11 @@ pub(crate) fn desired_state_cannot_take_a_held_port() {
                     }
                 }
             }
+            // The service's own socket must not hide the host process on the wider address.
+            let narrow = PublishedPort { host_ip: "127.0.0.1".parse().ok(), ..host(9002) };
+            engine.apply(&desired(vec![narrow])).await.unwrap();
+            let refused = engine.claim_ports("next", &web(), &[host(9002)]).await.unwrap_err();
+            assert!(refused.to_string().contains("at 192.0.2.1:9002"), "{kind}: {refused}");
             // The host gets an address after the port was published on it.
             let floating = PublishedPort { host_ip: "192.0.2.7".parse().ok(), ..published(9001) };
             assert!(engine.apply(&desired(vec![floating])).await.unwrap().ports.is_empty());

@@ -8,7 +8,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{ServiceId, TaskId};
 
 use super::fencing::{Fences, Lost};
-use crate::store::{Slot, Store, Task};
+use crate::store::{RevisionId, Slot, Store, Task};
 
 /// In-memory timers and rebalancing state of the leader.
 #[derive(Debug, Default)]
@@ -21,6 +21,8 @@ pub struct LeaderState {
     failing_since: BTreeMap<ServiceId, BTreeMap<Slot, Duration>>,
     /// When each task with a future timestamp was first seen.
     ahead_since: BTreeMap<TaskId, Duration>,
+    /// When a conflict that would roll back each revision was first seen.
+    port_conflict_since: BTreeMap<RevisionId, Duration>,
     /// When a task was last moved to another node.
     pub(super) moved_at: Option<Duration>,
     /// Sorted task counts per topology level before each service's last move.
@@ -36,6 +38,9 @@ impl LeaderState {
             .retain(|id, _| store.task(*id).is_some_and(|task| task.state() == TaskState::Running));
         self.ahead_since.retain(|id, _| store.task(*id).is_some());
         self.failing_since.retain(|id, _| store.service(*id).is_some());
+        self.port_conflict_since.retain(|id, _| {
+            store.revisions(id.service).next_back().is_some_and(|one| one.id == *id)
+        });
     }
 
     pub(super) fn uptime(&self) -> Duration {
@@ -82,6 +87,15 @@ impl LeaderState {
         known.retain(|slot, _| slots.contains(slot));
         let since = slots.iter().map(|slot| *known.entry(*slot).or_insert(uptime));
         since.map(|since| uptime.saturating_sub(since)).collect()
+    }
+
+    /// Returns how long the revision has had a port conflict, or resets the timer if it has none.
+    pub(super) fn port_conflict_for(&mut self, id: RevisionId, has_conflict: bool) -> Duration {
+        if !has_conflict {
+            self.port_conflict_since.remove(&id);
+            return Duration::ZERO;
+        }
+        self.uptime.saturating_sub(*self.port_conflict_since.entry(id).or_insert(self.uptime))
     }
 
     /// Stops tracking the running time of `tasks`.

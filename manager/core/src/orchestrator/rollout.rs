@@ -16,11 +16,12 @@ use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
 use super::slots::{DesiredSlots, Slots, by_slot};
-use super::{dependency, global, job, replicated};
+use super::{dependency, global, job, new_ports, replicated};
 use crate::network::recreate;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-pub use ports::{has_new_ingress_port, port_conflicts};
+pub use super::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
+pub use ports::{awaits_port_rollback, has_new_ingress_port, port_conflicts, port_rollback_hint};
 
 /// The service state to wait for, captured immediately after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -242,7 +243,10 @@ impl<'a> View<'a> {
             UpdateState::RollingBack => {
                 return RolloutOutcome::InProgress(vec![describe("is rolling back")]);
             }
-            UpdateState::RolledBack if is_superseded => {
+            UpdateState::RolledBack
+                if is_superseded
+                    || new_ports::was_rolled_back(self.store, self.service, self.awaited.since) =>
+            {
                 return RolloutOutcome::Failed(vec![describe("was rolled back")]);
             }
             UpdateState::Paused if !is_superseded && !self.is_left_paused => {

@@ -32,7 +32,7 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 
 /// The reason why a failed update cannot be rolled back automatically.
 #[derive(Debug, thiserror::Error)]
-enum RollbackBlocked {
+pub(super) enum RollbackBlocked {
     #[error("there is no earlier revision")]
     NoEarlierRevision,
     #[error("port {port} is now used by service {owner}")]
@@ -487,36 +487,7 @@ impl Updater<'_> {
         let (store, service) = (self.store, self.service);
         let earlier = revision::rollback_target(store, service);
         let earlier = earlier.ok_or(RollbackBlocked::NoEarlierRevision)?;
-        if let Some(clash) =
-            allocator::find_port_conflict(store, &service.spec.name, &earlier.spec.ports)
-        {
-            return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
-        }
-        if let Some(port) = ingress::port_taken_by(store, service, &earlier.spec) {
-            return Err(RollbackBlocked::IngressPort(port));
-        }
-        if let Some(name) = container_name(&earlier.spec)
-            && let Some(owner) = store.service_by_container(name)
-            && owner.id != service.id
-        {
-            return Err(RollbackBlocked::NameInUse {
-                name: name.to_owned(),
-                owner: owner.spec.name.clone(),
-            });
-        }
-        for route in &earlier.spec.routes {
-            let own = Key::Service(service.id);
-            if let Some(owner) = store.route_conflict(own, &route.host, &route.path) {
-                let (host, owner) = (route.host.clone(), owner.spec.name.clone());
-                return Err(RollbackBlocked::HostInUse { host, owner });
-            }
-        }
-        let restored = Service { spec: earlier.spec.clone(), ..service.clone() };
-        if let Some((_, _, reserved)) =
-            store.reservation_conflict(&restored, store.host_owner(service))
-        {
-            return Err(RollbackBlocked::Reserved(reserved));
-        }
+        check_rollback(store, service, earlier)?;
         Ok(earlier)
     }
 
@@ -558,6 +529,44 @@ impl Updater<'_> {
         }
         self.put(update, context, changes);
     }
+}
+
+/// Checks that nothing else has taken the ports and names of `earlier`.
+pub(super) fn check_rollback(
+    store: &Store,
+    service: &Service,
+    earlier: &Revision,
+) -> Result<(), RollbackBlocked> {
+    if let Some(clash) =
+        allocator::find_port_conflict(store, &service.spec.name, &earlier.spec.ports)
+    {
+        return Err(RollbackBlocked::PortInUse { port: clash.port, owner: clash.owner });
+    }
+    if let Some(port) = ingress::port_taken_by(store, service, &earlier.spec) {
+        return Err(RollbackBlocked::IngressPort(port));
+    }
+    if let Some(name) = container_name(&earlier.spec)
+        && let Some(owner) = store.service_by_container(name)
+        && owner.id != service.id
+    {
+        return Err(RollbackBlocked::NameInUse {
+            name: name.to_owned(),
+            owner: owner.spec.name.clone(),
+        });
+    }
+    for route in &earlier.spec.routes {
+        let own = Key::Service(service.id);
+        if let Some(owner) = store.route_conflict(own, &route.host, &route.path) {
+            let (host, owner) = (route.host.clone(), owner.spec.name.clone());
+            return Err(RollbackBlocked::HostInUse { host, owner });
+        }
+    }
+    let restored = Service { spec: earlier.spec.clone(), ..service.clone() };
+    if let Some((_, _, reserved)) = store.reservation_conflict(&restored, store.host_owner(service))
+    {
+        return Err(RollbackBlocked::Reserved(reserved));
+    }
+    Ok(())
 }
 
 fn explain(task: &Task) -> String {

@@ -187,6 +187,7 @@ impl From<&Revision> for v1::Revision {
             spec_version: revision.spec_version,
             origin: revision.origin.clone(),
             failed: revision.failed,
+            has_new_ports: revision.has_new_ports,
         }
     }
 }
@@ -203,6 +204,7 @@ impl TryFrom<v1::Revision> for Revision {
             spec_version: revision.spec_version,
             origin: revision.origin,
             failed: revision.failed,
+            has_new_ports: revision.has_new_ports,
         })
     }
 }

@@ -327,6 +327,9 @@ pub struct Revision {
     pub origin: String,
     /// Whether the revision had failed tasks and no working tasks when it was superseded.
     pub failed: bool,
+    /// Whether the revision adds ingress ports, and has not yet converged without a conflict for
+    /// them.
+    pub has_new_ports: bool,
 }
 
 /// A replica position in a service, filled by one task at a time. Numbered from 1.

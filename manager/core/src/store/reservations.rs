@@ -8,10 +8,12 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use shoal_proto::v1::{PortSpec, StackReservations};
+use shoal_proto::v1::{PortSpec, PublishMode, StackReservations, TaskState};
 use shoal_proto::{Feature, ServiceId, StackId};
 
-use super::{Claim, Conflict, Event, Key, Object, Service, Stack, Store, hosts_overlap};
+use super::{
+    Claim, Conflict, Event, Key, Object, Revision, Service, Stack, Store, Task, hosts_overlap,
+};
 use crate::upgrade::cluster_protocol;
 
 /// The range from which nodes pick host-mode ports by default.
@@ -104,7 +106,7 @@ impl Store {
         let had: Vec<PortSpec> = old.into_iter().flat_map(Service::published).collect();
         for port in new.published().filter(|port| !had.contains(port)) {
             let mut reserved = self.reserved_ports(new.stack);
-            if let Some((stack, other)) = reserved.find(|(_, other)| other.conflicts_with(&port)) {
+            if let Some((stack, other)) = reserved.find(|(_, other)| other.overlaps(&port)) {
                 return Some(found(Claim::Port(port.into()), stack, other.reservation_name()));
             }
         }
@@ -160,7 +162,7 @@ impl Store {
             let Some(old) = self.stack(id).filter(|stack| !stack.removing).cloned() else {
                 continue;
             };
-            let reserved = self.unused_claims(&old, &former);
+            let reserved = self.unused_claims(before, &old, &former);
             if reserved != old.reserved {
                 let mut new = Stack { reserved, ..(*old).clone() };
                 // A writer that has read the previous reservations must not restore them.
@@ -175,14 +177,25 @@ impl Store {
 
     /// Returns the reservations of `stack` and the claims of its `former` service versions, without
     /// those that its services have now.
-    fn unused_claims(&self, stack: &Stack, former: &[&Arc<Service>]) -> StackReservations {
+    fn unused_claims(
+        &self,
+        before: &Self,
+        stack: &Stack,
+        former: &[&Arc<Service>],
+    ) -> StackReservations {
         let mut hosts: BTreeSet<&String> = stack.reserved.hosts.iter().collect();
         let mut ports = stack.reserved.ports.clone();
         for service in former.iter().filter(|service| service.stack == Some(stack.id)) {
             // A host that is no longer shared stays with the stack that still routes it.
             let routed = service.routes().iter().map(|route| &route.host);
             hosts.extend(routed.filter(|host| self.host_conflict(service, host).is_none()));
-            ports.extend(service.chosen_ports());
+            let kept = self.service(service.id).into_iter().flat_map(|new| new.chosen_ports());
+            let kept: Vec<PortSpec> = kept.collect();
+            ports.extend(service.chosen_ports().filter(|port| {
+                !kept.contains(port)
+                    && !self.is_foreign_port(stack.id, port)
+                    && !before.never_held(service, port)
+            }));
         }
         let mut used = BTreeSet::new();
         for service in self.stack_services(stack.id) {
@@ -195,11 +208,51 @@ impl Store {
         ports.sort_by_cached_key(sort_key);
         StackReservations { hosts: hosts.into_iter().cloned().collect(), ports }
     }
+
+    /// Returns whether anything outside the stack `own` publishes or reserves the numbered `port`.
+    fn is_foreign_port(&self, own: StackId, port: &PortSpec) -> bool {
+        let others = self.services().filter(|other| other.stack != Some(own));
+        port.published_port != 0
+            && (others.flat_map(|other| other.published()).any(|other| other.overlaps(port))
+                || self.reserved_ports(Some(own)).any(|(_, other)| other.overlaps(port)))
+    }
+
+    /// Returns whether the update that added `port` has failed without the service getting it. This
+    /// depends only on replicated state, and not on the time.
+    fn never_held(&self, service: &Service, port: &PortSpec) -> bool {
+        let revisions = || self.revisions(service.id);
+        let has_converged = |one: &&Arc<Revision>| match port.mode() {
+            PublishMode::Ingress => !one.has_new_ports,
+            PublishMode::Host => {
+                one.spec_version != service.spec_version
+                    && !revisions().any(|same| same.spec_version == one.spec_version && same.failed)
+            }
+        };
+        let mut earlier = revisions().filter(has_converged).flat_map(|one| &one.spec.ports);
+        if earlier.any(|old| sort_key(old) == sort_key(port)) {
+            return false;
+        }
+        let tasks = || {
+            let all = self.service_tasks(service.id);
+            all.filter(|task| task.spec_version == service.spec_version)
+        };
+        let is_refused = |task: &Arc<Task>| {
+            matches!(task.state(), TaskState::Pending | TaskState::Rejected)
+                && !task.status.error.is_empty()
+        };
+        let has_run = |task: &Arc<Task>| task.had_container() || task.state() == TaskState::Running;
+        let id = service.id.to_string();
+        let mut conflicts = self.nodes().flat_map(|node| &node.status.port_conflicts);
+        (tasks().any(is_refused) && !tasks().any(has_run))
+            || (port.mode() == PublishMode::Ingress
+                && conflicts.any(|one| !one.loopback && one.service_id == id && one.is_for(port)))
+    }
 }
 
-fn sort_key(port: &PortSpec) -> (Option<(u32, u32)>, i32, i32, String) {
+/// Identifies a reservation, which covers both modes.
+fn sort_key(port: &PortSpec) -> (Option<(u32, u32)>, i32, String) {
     let numbers = port.chosen_ports().map(RangeInclusive::into_inner);
-    (numbers, port.protocol, port.mode, port.host_ip.clone())
+    (numbers, port.protocol, port.host_ip.clone())
 }
 
 /// Returns the parts of `range` that are in none of `others`, in ascending order.

@@ -391,6 +391,7 @@ fn whole_objects() -> Vec<Object> {
         spec_version: 2,
         origin: "updated".to_owned(),
         failed: true,
+        has_new_ports: true,
     };
     vec![host.into(), net.into(), web.into(), earlier.into(), one.into(), app.into()]
 }

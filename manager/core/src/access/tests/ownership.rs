@@ -181,6 +181,52 @@ fn reservation_holds_against_races_and_the_allocator_and_ends_with_the_stack() {
     assert_eq!(refusal(cluster, late), "");
 }
 
+fn reserved(cluster: &Cluster, stack: &str) -> Vec<String> {
+    cluster.store.stack_by_name(stack).unwrap().reserved.names()
+}
+
+#[test]
+fn reserved_host_mode_port_binds_admins() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    for ports in [port(6400), host_port(6400)] {
+        deploy_as_admin(cluster, stack("a", &[ports], &[]));
+    }
+    assert_eq!(reserved(cluster, "a"), [""; 0], "the stack serves the port in the other mode");
+    deploy_as_admin(cluster, stack("a", &[host_port(6401)], &[]));
+    let (result, _) = cluster.propose(|store, context, changes| {
+        deploy_stack(store, stack("b", &[host_port(6400)], &[]), true, context, changes)
+    });
+    assert!(matches!(result, Err(DeployError::Reserved { .. })));
+}
+
+#[test]
+fn port_that_a_stack_never_held_is_not_reserved() {
+    use std::sync::Arc;
+
+    use shoal_proto::v1::{PortConflict, TaskState};
+
+    use crate::testing::{node, placed, task};
+
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    deploy_as_admin(cluster, stack("bank", &[host_port(8443)], &[]));
+    deploy_as_admin(cluster, stack("a", &[host_port(8443)], &[]));
+    deploy_as_admin(cluster, stack("a", &[port(22), port(8080)], &[]));
+    assert_eq!(reserved(cluster, "a"), [""; 0], "another stack uses the port");
+
+    let web = |cluster: &Cluster| Arc::clone(cluster.store.service_by_name("a_web").unwrap());
+    let (mut host, service_id) = (node(1), web(cluster).id.to_string());
+    host.status.port_conflicts = vec![PortConflict { port: 22, service_id, ..Default::default() }];
+    cluster.put(host);
+    deploy_as_admin(cluster, stack("a", &[host_port(23)], &[]));
+    assert_eq!(reserved(cluster, "a"), ["8080/tcp"], "a node refused the ingress port");
+
+    let mut rejected = placed(task(1, &web(cluster), 1), 1, TaskState::Rejected);
+    rejected.status.error = "port 23/tcp is in use".to_owned();
+    cluster.put(rejected);
+    deploy_as_admin(cluster, stack("a", &[], &[]));
+    assert_eq!(reserved(cluster, "a"), ["8080/tcp"], "no task got the host-mode port");
+}
+
 #[test]
 fn shared_host_stays_usable_and_a_former_guest_reserves_nothing() {
     let cluster = &mut cluster_at(PROTOCOL_VERSION);

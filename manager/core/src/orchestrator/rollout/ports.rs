@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{NodeState, PortConflict, PortSpec, PublishMode, TaskState};
+use shoal_proto::v1::{PortSpec, PublishMode, TaskState};
 
 use super::RolloutTarget;
+use crate::orchestrator::new_ports;
 use crate::placement::PlacementRules;
-use crate::store::{Service, ServiceMode, Store, Task};
+use crate::revision;
+use crate::store::{Service, Store, Task};
 
 /// Maximum number of conflicts listed per service. Every node can report one.
 const MAX_CONFLICTS: usize = 10;
@@ -16,30 +18,49 @@ const NEW_PORT_PERIOD: Duration = Duration::from_secs(30);
 
 /// Describes the ports that the service does not get: those that nodes report as held by another
 /// party, and host-mode ports for which a task waits. A conflict can be temporary, while the holder
-/// gives the port up.
+/// gives the port up. Ingress ports with which the service has converged before are not listed.
 #[must_use]
 pub fn port_conflicts(store: &Store, awaited: &RolloutTarget) -> Vec<String> {
     let Some(service) = store.service(awaited.service) else { return Vec::new() };
-    let ports: Vec<PortSpec> = service.published().collect();
-    if ports.is_empty() || matches!(service.mode(), ServiceMode::Replicated(0)) {
+    let name = &service.spec.name;
+    let mut ports = revision::new_ports(store, service);
+    ports.extend(service.published().filter(PortSpec::is_fixed_host_port));
+    if ports.is_empty() {
         return Vec::new();
     }
-    let (id, name) = (service.id.to_string(), &service.spec.name);
-    let is_failure = |conflict: &&PortConflict| {
-        // In a range, a port without a listener is the source port of an outbound connection.
-        let counts = |port: &PortSpec| port.extra_ports == 0 || !conflict.holder.is_empty();
-        !conflict.loopback
-            && conflict.affects(&id, &ports)
-            && ports.iter().any(|port| conflict.is_for(port) && counts(port))
-    };
-    let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-    let reported = ready.flat_map(|node| {
-        let conflicts = node.status.port_conflicts.iter().filter(is_failure);
-        conflicts.map(|conflict| conflict.describe(name, &node.spec.name))
-    });
+    let reported = new_ports::conflicts(store, service, &ports).into_iter();
+    let reported = reported.map(|(node, conflict)| conflict.describe(name, &node.spec.name));
     let waiting = waiting_task(store, service);
     let waiting = waiting.map(|task| format!("{name}.{}: {}", task.slot, task.status.error));
     waiting.into_iter().chain(reported).take(MAX_CONFLICTS).collect()
+}
+
+/// Returns whether the orchestrator will roll the service back if its port conflicts last.
+#[must_use]
+pub fn awaits_port_rollback(store: &Store, awaited: &RolloutTarget) -> bool {
+    store.service(awaited.service).is_some_and(|service| {
+        let conflicts = new_ports::conflicts(store, service, &revision::new_ports(store, service));
+        new_ports::rollback_target(store, service, &conflicts).is_some()
+    })
+}
+
+/// Returns the command that undoes the addition of an ingress port that is held.
+#[must_use]
+pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<String> {
+    let service = store.service(awaited.service)?;
+    let conflicts = new_ports::conflicts(store, service, &revision::new_ports(store, service));
+    conflicts.first()?;
+    let mut earlier = store.revisions(service.id).rev().skip(1);
+    let target = earlier.find(|one| !new_ports::shares_conflict(one, service, &conflicts))?;
+    let to = match revision::previous(store, service)?.id == target.id {
+        true => String::new(),
+        false => format!("--to {} ", target.id.number),
+    };
+    let name = &service.spec.name;
+    Some(format!(
+        "{name} now publishes only the updated ports; run \"ctl service rollback {to}{name}\" to \
+         restore the previous ports"
+    ))
 }
 
 /// Returns an unschedulable task whose host-mode port another service holds on one of its nodes.

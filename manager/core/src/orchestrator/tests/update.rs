@@ -2,6 +2,7 @@
 //! with the state unless it is running, followed by the update status.
 
 mod health;
+mod ports;
 mod properties;
 
 use std::sync::Arc;
