@@ -181,7 +181,10 @@ fn narrowing_advice(token: &v1::ApiToken) -> Option<[String; 2]> {
     let claims = claims.join(" and ");
     (!flags.is_empty()).then(|| {
         [
-            format!("Token {name} can claim any free {claims}. Narrow it; its stacks keep theirs:"),
+            format!(
+                "Token {name} can claim any free {claims}. Its stacks keep what they have if you \
+                 narrow it. Replace or omit the values in capitals:"
+            ),
             format!("  ctl token update {name} {}", flags.join(" ")),
         ]
     })

@@ -1,7 +1,7 @@
 //! Decides which published ports and host names a deployer may claim.
 //!
-//! What a stack already has needs no grant, and everything else does. The store keeps other stacks'
-//! host names and ports exclusive, except for ports that admins may share between nodes.
+//! Only a claim that is new to the stack needs a grant. The store keeps other stacks' host names and
+//! ports exclusive, except for ports that admins may share between nodes.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

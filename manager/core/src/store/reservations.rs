@@ -1,7 +1,7 @@
 //! Lasting ownership of host names and published ports.
 //!
 //! A service's claims end with its spec. The store then reserves them for the service's stack,
-//! whoever wrote the change, and rejects the claims of other stacks. A reservation ends when the
+//! for every writer, and rejects the claims of other stacks. A reservation ends when the
 //! stack uses it again, when the stack is removed, or when an admin releases it.
 
 use std::collections::BTreeSet;
