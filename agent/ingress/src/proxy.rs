@@ -5,6 +5,7 @@
 
 mod activity;
 mod backlog;
+mod backoff;
 mod balancer;
 mod basic_auth;
 mod body;

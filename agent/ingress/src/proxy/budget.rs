@@ -11,7 +11,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use shoal_rpc::limit::preauth::FairSlots;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use super::backoff::Backoff;
 
 const BUDGET_BYTES: usize = 384 << 20;
 /// Usage after an eviction. Evicting in batches bounds the time spent on ranking clients.
@@ -21,6 +24,8 @@ const TARGET_BYTES: usize = BUDGET_BYTES / 8 * 7;
 const MAX_PROXY_BYTES: usize = BUDGET_BYTES / 4 * 3;
 /// Memory of an idle connection, or of a small request and its connection to a task.
 const BASE_BYTES: usize = 24 << 10;
+/// An account of this size has had many requests at once, which also cost much CPU time.
+const HEAVY_BYTES: usize = 1 << 20;
 /// Number of new accounts after which closed accounts are removed.
 const PRUNE_THRESHOLD: usize = 4096;
 /// The balance of an evicted account. All its charges have been refunded.
@@ -38,11 +43,13 @@ struct Accounts {
     clients: FairSlots<Weak<Account>>,
     proxies: FairSlots<Weak<Account>>,
     opened: usize,
+    backoff: Backoff,
 }
 
 /// The unit of eviction: a connection with its requests, or one request from a trusted proxy.
 pub(super) struct Account {
     budget: Arc<Budget>,
+    client: IpAddr,
     bytes: AtomicUsize,
     /// Canceled when everything that is charged to the account must be closed.
     pub(super) eviction: CancellationToken,
@@ -62,7 +69,12 @@ impl Budget {
             base_bytes: BASE_BYTES.max(BUDGET_BYTES / max_sockets.max(1)),
             used_bytes: AtomicUsize::new(0),
             evictions_in_progress: AtomicUsize::new(0),
-            accounts: Mutex::new(Accounts { clients, proxies, opened: 0 }),
+            accounts: Mutex::new(Accounts {
+                clients,
+                proxies,
+                opened: 0,
+                backoff: Backoff::default(),
+            }),
         })
     }
 
@@ -73,8 +85,9 @@ impl Budget {
         is_proxy: bool,
         eviction: CancellationToken,
     ) -> Arc<Account> {
-        let account = Arc::new(Account { budget: self.clone(), bytes: 0.into(), eviction });
-        let Accounts { clients, proxies, opened } = &mut *self.accounts.lock();
+        let account =
+            Arc::new(Account { budget: self.clone(), client: address, bytes: 0.into(), eviction });
+        let Accounts { clients, proxies, opened, .. } = &mut *self.accounts.lock();
         *opened = (*opened + 1) % PRUNE_THRESHOLD;
         if *opened == 0 {
             clients.remove_if(|account| account.strong_count() == 0);
@@ -85,6 +98,11 @@ impl Budget {
         account
     }
 
+    /// Returns when to start serving a new connection from `client`, if it must wait.
+    pub(super) fn delayed_start(&self, client: IpAddr) -> Option<Instant> {
+        self.accounts.lock().backoff.next_start(client, Instant::now())
+    }
+
     /// Returns whether evicted connections may still hold their memory. No input may be read in
     /// that time, or many connections could each allocate megabytes before the first is closed.
     pub(super) fn is_evicting(&self) -> bool {
@@ -92,7 +110,7 @@ impl Budget {
     }
 
     fn evict(self: &Arc<Self>) {
-        let Accounts { clients, proxies, .. } = &mut *self.accounts.lock();
+        let Accounts { clients, proxies, backoff, .. } = &mut *self.accounts.lock();
         if self.used_bytes.load(Relaxed) <= BUDGET_BYTES {
             return;
         }
@@ -103,8 +121,14 @@ impl Budget {
         let mut evicted = proxies.evict_to(MAX_PROXY_BYTES, weight);
         let rest = TARGET_BYTES.saturating_sub(proxies.iter().map(weight).sum());
         evicted.extend(clients.evict_to(rest, weight));
+        let now = Instant::now();
+        backoff.remove_expired(now);
         for account in evicted.iter().filter_map(Weak::upgrade) {
-            self.used_bytes.fetch_sub(account.bytes.swap(EVICTED, AcqRel), Relaxed);
+            let bytes = account.bytes.swap(EVICTED, AcqRel);
+            self.used_bytes.fetch_sub(bytes, Relaxed);
+            if bytes >= HEAVY_BYTES {
+                backoff.add(account.client, now);
+            }
             account.eviction.cancel();
         }
         self.evictions_in_progress.fetch_add(1, Relaxed);
@@ -195,6 +219,8 @@ mod tests {
         assert!(!budget.is_evicting());
         greedy.set_extra_bytes(BUDGET_BYTES / 2);
         assert!(greedy.account.eviction.is_cancelled() && budget.is_evicting());
+        assert!(budget.delayed_start([192, 0, 2, 3].into()).is_some());
+        assert!(budget.delayed_start([192, 0, 2, 2].into()).is_none());
         assert!(!modest.iter().chain([&proxy]).any(|charge| charge.account.is_evicted()));
         proxy.set_extra_bytes(BUDGET_BYTES);
         assert!(proxy.account.is_evicted());

@@ -143,6 +143,13 @@ pub(super) fn configure_socket(stream: &TcpStream) -> std::io::Result<()> {
 }
 
 async fn serve(connection: Arc<Connection>, stream: MeteredStream) {
+    let budget = &connection.shared.budget;
+    if let Some(start) = budget.delayed_start(connection.peer).filter(|_| !connection.is_proxy) {
+        let delay = tokio::time::sleep_until(start);
+        if connection.shared.shutdown.run_until_cancelled(delay).await.is_none() {
+            return;
+        }
+    }
     if connection.scheme == Scheme::Http {
         return serve_http(&connection, stream).await;
     }
