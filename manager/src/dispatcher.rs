@@ -404,10 +404,21 @@ impl Dispatcher {
 
     /// Stores the node's reported description and marks it ready.
     async fn register(&self, id: NodeId, hello: Hello) -> Result<(), Status> {
+        let mut description = hello.description.unwrap_or_default();
+        // Workloads decide the size of the volume list, and must not be able to lock the node out.
+        // Keep the last list, as when a later report is too large.
+        if let Err(error @ status_validation::ObservedError::TooLarge { .. }) =
+            status_validation::check_description(&description)
+            && let Some(known) = self.shared.raft.store().node(id)
+            && !known.description.volumes_outdated
+        {
+            tracing::warn!(node.id = %id, %error, "ignoring the node's volume list");
+            description.volumes.clone_from(&known.description.volumes);
+        }
         let registration = Registration {
             name: hello.node_name,
             address: hello.advertise_address,
-            description: hello.description.unwrap_or_default(),
+            description,
             unschedulable_reason: hello.unschedulable_reason,
         };
         status_validation::check_name("the name", &registration.name)

@@ -135,6 +135,25 @@ async fn stale_manager_does_not_report_unknown_nodes_as_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn oversized_volume_list_does_not_lock_a_node_out() {
+    let cluster = Cluster::bootstrap().await;
+    let worker = cluster.join("w1", NodeRole::Worker).await;
+    let mut client = DispatcherClient::new(cluster.connect(&worker).await);
+    let mut message = hello();
+    let Some(agent_message::Message::Hello(hello)) = &mut message.message else { panic!() };
+    hello.description.get_or_insert_default().volumes =
+        (0..10_000).map(|number| (format!("{number:0128}"), Default::default())).collect();
+    let messages = async_stream::stream! {
+        yield message;
+        std::future::pending::<()>().await;
+    };
+    let mut responses = client.session(messages).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().is_some());
+    let store = cluster.manager.store();
+    assert_eq!(store.node_by_name("w1").unwrap().status.state(), shoal_proto::v1::NodeState::Ready);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn inventory_flood_does_not_fill_raft_log() {
     const LAST: usize = 3000;
     let cluster = Cluster::bootstrap().await;

@@ -138,14 +138,19 @@ fn cannot_take_what_another_stack_had(scene @ Scene { agent, ci, .. }: &Scene<'_
 }
 
 fn cannot_send_what_no_compose_file_can(scene @ Scene { agent, ci, .. }: &Scene<'_>) {
-    ci.must(&deploy(agent, "shop", "ports: ['7001:80']"));
+    ci.must(&deploy(agent, "shop", "ports: ['7001:80']\nvolumes: [/data]"));
     let _ = agent.host.run("ip", &["link", "add", "victim", "type", "bridge"]);
-    let edits: [fn(&mut ServiceSpec); 3] = [
+    let edits: [fn(&mut ServiceSpec); 4] = [
         |spec| (spec.ports[0].protocol, spec.ports[0].published_port) = (99, 8443),
         |spec| spec.task.as_mut().unwrap().restart.get_or_insert_default().condition = 99,
         |spec| {
             let interface = InterfaceSpec { name: "a\nvictim".to_owned(), ..Default::default() };
             spec.task.as_mut().unwrap().networks[0].interface = Some(interface);
+        },
+        |spec| {
+            let container = spec.task.as_mut().unwrap().container.as_mut().unwrap();
+            let labels = &mut container.mounts[0].volume.get_or_insert_default().labels;
+            labels.insert("com.docker.stack.namespace".to_owned(), "a".repeat(1_100_000));
         },
     ];
     for edit in edits {

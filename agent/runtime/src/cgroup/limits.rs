@@ -166,7 +166,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             {
                 match swap {
                     -1 => write(path, "memory.swap.max", "max")?,
-                    swap => write(path, "memory.swap.max", (swap - limit).max(0))?,
+                    swap => write(path, "memory.swap.max", swap.saturating_sub(limit).max(0))?,
                 }
             }
         }

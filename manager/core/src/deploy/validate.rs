@@ -19,7 +19,7 @@ use shoal_proto::v1::{
     StackSpec, TaskSpec, service_mode,
 };
 
-use super::DeployError;
+use super::{DeployError, STACK_LABEL};
 use crate::name::{NAME_RULE, is_name};
 use crate::network;
 use crate::store::Service;
@@ -175,6 +175,10 @@ fn volumes(object: &str, task: &TaskSpec) -> Result<(), SpecError> {
             .map_err(|error| invalid(object, format!("volume {:?}: {error}", mount.source)))?;
         if mount.source.is_empty() && source.kind != volume::Kind::Dir {
             return Err(invalid(object, "a volume with options needs a name"));
+        }
+        if volume.labels.get(STACK_LABEL).is_some_and(|stack| !is_name(stack)) {
+            let rule = format!("volume {:?}: label {STACK_LABEL}: {NAME_RULE}", mount.source);
+            return Err(invalid(object, rule));
         }
     }
     let mut named = mounts.filter(|mount| mount.r#type() == MountType::Volume);

@@ -20,6 +20,9 @@ use tokio::sync::watch;
 
 use super::{VolumeError, Volumes, detach, entries, is_anonymous, is_hidden, is_valid_name};
 
+/// Length to which a volume's stack label is cut in reports, whose size is limited. It exceeds the
+/// length of any stack's name.
+const MAX_STACK_LABEL_CHARS: usize = 129;
 const IDENTITY: &str = "identity.json";
 /// Directory with the identities that have no volume directory.
 const DETACHED: &str = ".identities";
@@ -111,12 +114,13 @@ impl Volumes {
     pub(super) fn volume_copy(&self, name: &str) -> Option<VolumeCopy> {
         let Identity { copy_id, stale, .. } = self.has_volume(name).then(|| self.identity(name))?;
         let kind = self.source(name).map(|source| source.kind);
+        let stack = self.labels(name).remove(STACK_LABEL).unwrap_or_default();
         Some(VolumeCopy {
             copy_id,
             stale,
             removed: false,
             portable: self.is_portable(name),
-            stack: self.labels(name).remove(STACK_LABEL).unwrap_or_default(),
+            stack: stack.chars().take(MAX_STACK_LABEL_CHARS).collect(),
             external_storage: !matches!(kind, Ok(Kind::Dir | Kind::Memory)),
         })
     }
