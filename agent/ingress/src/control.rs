@@ -1,10 +1,10 @@
 //! The control frames that the agent sends to the proxy, in addition to those of
-//! [`shoal_sandbox::protocol`].
+//! [`shoal_proxy_process::protocol`].
 
 use std::collections::BTreeMap;
 
 use shoal_proto::v1::ProxyUpdate;
-use shoal_sandbox::{INGRESS_PROXY_ID, Profile};
+use shoal_proxy_process::{INGRESS_PROXY_ID, Profile};
 
 /// The seccomp profile forbids opening files, exec, bind and listen, and allows only TCP sockets.
 pub(crate) const PROFILE: Profile = Profile {

@@ -10,5 +10,5 @@ pub mod proxy;
 mod supervisor;
 
 pub use process::run_if_proxy;
-pub use shoal_sandbox::kill_all;
+pub use shoal_proxy_process::kill_all;
 pub use supervisor::{Ingress, IngressOptions};

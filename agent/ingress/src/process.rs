@@ -13,8 +13,8 @@ use std::time::Duration;
 use prost::Message;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use shoal_proto::v1::ProxyUpdate;
-use shoal_sandbox::Confine;
-use shoal_sandbox::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
+use shoal_proxy_process::Confine;
+use shoal_proxy_process::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 

@@ -52,7 +52,8 @@ impl Ingress {
     /// Returns an error if the runtime directory cannot be used.
     pub async fn open(options: IngressOptions) -> io::Result<Self> {
         let (program, dir) = (options.program.clone(), options.run_dir.clone());
-        let (process, sockets) = shoal_sandbox::Supervisor::adopt(PROFILE, program, dir).await?;
+        let (process, sockets) =
+            shoal_proxy_process::Supervisor::adopt(PROFILE, program, dir).await?;
         let supervisor = Supervisor {
             options,
             process,
@@ -87,7 +88,7 @@ impl Ingress {
 
 struct Supervisor {
     options: IngressOptions,
-    process: shoal_sandbox::Supervisor,
+    process: shoal_proxy_process::Supervisor,
     listeners: Listeners,
     /// The desired configuration, once the managers have sent it.
     config: Option<ProxyUpdate>,

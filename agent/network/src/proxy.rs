@@ -29,7 +29,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_sandbox::{DNS_PROXY_ID, Profile};
+use shoal_proxy_process::{DNS_PROXY_ID, Profile};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
@@ -262,7 +262,7 @@ impl Proxy {
         self.dns_clients.clear();
         let (_, acknowledgement) = self.apply(&Desired::default()).await;
         acknowledgement.received().await;
-        shoal_sandbox::kill_all(&self.setup.dir).await;
+        shoal_proxy_process::kill_all(&self.setup.dir).await;
     }
 
     /// Closes unused sockets and returns whether there were any.

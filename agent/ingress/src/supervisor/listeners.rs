@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
-use shoal_sandbox::{INGRESS_PROXY_ID, with_group};
+use shoal_proxy_process::{INGRESS_PROXY_ID, with_group};
 use socket2::{Domain, Socket, Type};
 
 const BACKLOG: i32 = 4096;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::net::if_::if_nameindex;
-use shoal_sandbox::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
+use shoal_proxy_process::protocol::{self, DRAIN, HAND_OVER, OK, SOCKET};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};

@@ -16,7 +16,7 @@ use super::{GET_COUNTERS, PROFILE, ProxyOptions, SET_DNS, SET_LISTENERS};
 pub(super) type CounterRequest = oneshot::Sender<DnsCounters>;
 
 pub(super) struct Supervisor {
-    process: shoal_sandbox::Supervisor,
+    process: shoal_proxy_process::Supervisor,
     config: watch::Receiver<Arc<Config>>,
     /// Generation of the last configuration that the proxy applied.
     done: watch::Sender<u64>,
@@ -41,7 +41,7 @@ impl Supervisor {
     ) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (program, dir) = (setup.program.clone(), setup.dir.clone());
         let (mut process, inherited) =
-            shoal_sandbox::Supervisor::adopt(PROFILE, program, dir).await?;
+            shoal_proxy_process::Supervisor::adopt(PROFILE, program, dir).await?;
         let mut sent = SentConfig::default();
         if process.current().is_some() {
             sent.sockets.extend(inherited.iter().flat_map(sockets::id));

@@ -455,7 +455,7 @@ fn confine_ingress_proxy(text: &mut String, view: &FirewallModel) {
     if view.http_backends.is_some() {
         let [backends, ..] = DYNAMIC_SETS;
         text.push_str(backends.placeholder);
-        let group = shoal_sandbox::INGRESS_PROXY_ID.to_string();
+        let group = shoal_proxy_process::INGRESS_PROXY_ID.to_string();
         text.push_str(&chains::INGRESS_PROXY.replace("PROXY_GROUP", &group));
     }
 }

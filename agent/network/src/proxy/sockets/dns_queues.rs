@@ -36,7 +36,7 @@ const DISCARD: u16 = 9;
 ///
 /// Returns an error if any other socket is bound there, even one that allows reuse.
 pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
-    let owner = shoal_sandbox::random_uid();
+    let owner = shoal_proxy_process::random_uid();
     let listen = |joins: bool| {
         listen_addr.listen(|socket| {
             listen_addr.set_freebind(socket)?;

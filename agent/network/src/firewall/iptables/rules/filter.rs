@@ -28,7 +28,8 @@ impl RuleBuilder<'_> {
     /// Lets the HTTP ingress proxy connect only to routed ports. Open connections are unaffected.
     pub(super) fn confine_ingress_proxy(&mut self) {
         let Some(backends) = &self.view.http_backends else { return };
-        let (group, chain) = (shoal_sandbox::INGRESS_PROXY_ID, self.chains.named("HTTP-PROXY"));
+        let (group, chain) =
+            (shoal_proxy_process::INGRESS_PROXY_ID, self.chains.named("HTTP-PROXY"));
         let connects =
             format!("-p tcp -m tcp --tcp-flags SYN,ACK SYN -m owner --gid-owner {group}");
         self.add(Table::Filter, "OUTPUT", format!("{connects} -j {chain}"));
