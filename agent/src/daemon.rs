@@ -5,10 +5,11 @@ pub(crate) mod shutdown;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_ingress::{Ingress, IngressOptions};

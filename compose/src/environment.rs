@@ -1,7 +1,9 @@
 //! The variables of a project, with a record of those that were used.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::syntax_tree::weight_of;
 
@@ -61,6 +63,6 @@ impl Environment {
     }
 
     fn record(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 }

@@ -8,9 +8,10 @@ mod reports;
 mod session;
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};
@@ -143,11 +144,11 @@ impl Dispatcher {
     }
 
     fn liveness(&self) -> MutexGuard<'_, Liveness> {
-        self.shared.liveness.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.liveness.lock()
     }
 
     fn image_locations(&self) -> MutexGuard<'_, ImageLocations> {
-        self.shared.image_locations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.image_locations.lock()
     }
 
     fn now(&self) -> Duration {

@@ -4,8 +4,9 @@
 mod cursor;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_core::store::Store;
 use shoal_proto::NodeId;
@@ -146,7 +147,7 @@ pub(crate) struct Subscription<'a> {
 
 impl LogBroker {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn add_session(&self, node: NodeId, sender: mpsc::Sender<ManagerMessage>) {

@@ -1,9 +1,10 @@
 //! Addresses of the other managers and mutual TLS connections to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_core::dispatch::status_validation;
 use shoal_proto::NodeId;
 use shoal_rpc::dial::{Dialer, root_cause};
@@ -185,5 +186,5 @@ impl Peers {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -20,11 +20,12 @@ mod term_cache;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::store::{Change, Conflict, Event, Object, Origin, Store};
 use shoal_core::view::RaftGroup;
@@ -399,7 +400,7 @@ pub async fn start(config: RaftConfig, outbox: Outbox) -> Result<Raft, RaftError
 impl Raft {
     /// Records whether the transport has an open connection to `peer`. Used only for diagnostics.
     pub(crate) fn set_connected(&self, peer: u64, is_connected: bool) {
-        let mut connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connected = self.connected.lock();
         if is_connected {
             connected.insert(peer);
         } else {
@@ -409,7 +410,7 @@ impl Raft {
 
     /// Returns whether the transport has an open connection to `peer`.
     pub(crate) fn is_connected(&self, peer: u64) -> bool {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains(&peer)
+        self.connected.lock().contains(&peer)
     }
 
     /// Commits `changes` atomically and returns the resulting commit.

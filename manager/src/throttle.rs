@@ -1,9 +1,9 @@
 //! Per-client rate limiting. Requests over the limit are delayed, or rejected if the delay would be
 //! too long.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_core::dispatch::rate_limit::Limiter;
 use tokio::time::Instant;
 use tonic::Status;
@@ -29,7 +29,7 @@ impl<K: Ord> Throttle<K> {
     /// Charges `cost` to a client and returns how long the client must wait. Never rejects the
     /// request.
     pub(crate) fn charge(&self, client: K, cost: Duration) -> Duration {
-        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.limiter.lock();
         limiter.admit(client, cost, Duration::MAX, self.origin.elapsed()).unwrap_or_default()
     }
 
@@ -37,7 +37,7 @@ impl<K: Ord> Throttle<K> {
     /// [`shoal_core::dispatch::rate_limit`]). Fails if the wait would exceed the maximum delay.
     pub(crate) async fn admit(&self, client: K, cost: Duration) -> Result<(), Status> {
         let wait = {
-            let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut limiter = self.limiter.lock();
             limiter.admit(client, cost, MAX_DELAY, self.origin.elapsed())
         };
         let wait = wait.ok_or_else(|| {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::disk::Disk;
@@ -317,7 +317,7 @@ impl Agent {
     /// Imports an archive as an image. If another agent in this test process already has the image,
     /// copies it from there, because a second import would produce a different digest.
     fn import(&self, image: &str, options: &[&str], archive: impl FnOnce() -> PathBuf) {
-        let mut imported = IMPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut imported = IMPORTED.lock();
         let saved = self.dir().join("image.tar").display().to_string();
         let has_saved =
             |socket: &PathBuf| self.ctl_at(socket, &["save", "-o", &saved, image]).code == 0;

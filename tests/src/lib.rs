@@ -51,7 +51,8 @@ pub use sshd::Sshd;
 pub use wait::{timeout_multiplier, until};
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Returns true and prints the reason if privileged tests cannot run here. Panics instead if
 /// `SHOAL_REQUIRE_PRIVILEGED` is set.
@@ -89,7 +90,7 @@ pub fn images_missing<'a>(images: impl IntoIterator<Item = &'a str>) -> bool {
 /// a time.
 pub fn serial_guard() -> MutexGuard<'static, ()> {
     static SERIAL_LOCK: Mutex<()> = Mutex::new(());
-    SERIAL_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    SERIAL_LOCK.lock()
 }
 
 fn workspace_root() -> PathBuf {

@@ -2,12 +2,13 @@
 //! history for linearizability checks.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use shoal_proto::v1::control_client::ControlClient;
 use shoal_proto::v1::{GetNodeRequest, UpdateNodeRequest};
 use tokio::net::UnixStream;
@@ -52,9 +53,9 @@ impl Writers {
                     if operation.is_write
                         && let Some(at) = operation.completed
                     {
-                        acknowledged.lock().unwrap().push(at);
+                        acknowledged.lock().push(at);
                     }
-                    history.lock().unwrap().push(operation);
+                    history.lock().push(operation);
                 }));
             })
         });
@@ -69,13 +70,13 @@ impl Writers {
         for thread in self.threads {
             thread.join().unwrap();
         }
-        std::mem::take(&mut self.history.lock().unwrap())
+        std::mem::take(&mut self.history.lock())
     }
 
     /// Returns the number of acknowledged writes.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.acknowledged.lock().unwrap().len()
+        self.acknowledged.lock().len()
     }
 }
 

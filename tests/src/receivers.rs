@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -44,7 +45,7 @@ impl HttpReceiver {
     /// Returns the requests for `path`, oldest first.
     #[must_use]
     pub fn requests(&self, path: &str) -> Vec<HttpRequest> {
-        let (all, line) = (self.0.lock().unwrap(), format!("POST {path} "));
+        let (all, line) = (self.0.lock(), format!("POST {path} "));
         all.iter().filter(|request| request.head.starts_with(&line)).cloned().collect()
     }
 
@@ -59,7 +60,7 @@ impl HttpReceiver {
             Some("reject") => 400,
             _ => 204,
         };
-        self.0.lock().unwrap().push(HttpRequest { head, body: String::from_utf8(body).unwrap() });
+        self.0.lock().push(HttpRequest { head, body: String::from_utf8(body).unwrap() });
         write!(stream, "HTTP/1.1 {status} \r\nconnection: close\r\n\r\n")
     }
 }

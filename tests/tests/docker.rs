@@ -14,10 +14,10 @@ pub(crate) mod engine;
 mod recorded_output;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use engine::{CaseResult, Docker, Engine};
+use parking_lot::Mutex;
 use recorded_output::ResultCache;
 use shoal_tests::{Agent, serial_guard, skip};
 
@@ -77,7 +77,7 @@ fn run_cases(engines: &[Engine], cases: &[Case]) -> Vec<CaseResult> {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     let Some((name, commands)) = cases.get(number) else { return };
                     let result = engine.run_case(name, commands);
-                    results.lock().unwrap().insert(number, result);
+                    results.lock().insert(number, result);
                 }
             });
         }

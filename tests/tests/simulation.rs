@@ -46,7 +46,7 @@ fn run_seeds(simulate: fn(u64), seeds: u64) {
     let last = first + env_number("SHOAL_SEEDS", seeds);
     let end = Instant::now() + Duration::from_secs(env_number("SHOAL_SECONDS", SECONDS));
     let next = AtomicU64::new(first);
-    let failed = std::sync::Mutex::new(Vec::new());
+    let failed = parking_lot::Mutex::new(Vec::new());
     let work = || {
         loop {
             if Instant::now() >= end {
@@ -57,7 +57,7 @@ fn run_seeds(simulate: fn(u64), seeds: u64) {
                 return;
             }
             if catch_unwind(AssertUnwindSafe(|| simulate(seed))).is_err() {
-                failed.lock().unwrap().push(seed);
+                failed.lock().push(seed);
             }
         }
     };

@@ -100,12 +100,12 @@ impl Counter {
 pub(crate) struct LayerTracker {
     digest: Digest,
     total: AtomicU64,
-    counter: std::sync::Mutex<Arc<Counter>>,
+    counter: parking_lot::Mutex<Arc<Counter>>,
 }
 
 impl LayerTracker {
     pub(crate) fn new(digest: Digest, total: u64) -> Self {
-        Self { digest, total: total.into(), counter: std::sync::Mutex::default() }
+        Self { digest, total: total.into(), counter: parking_lot::Mutex::default() }
     }
 
     /// Returns the total number of bytes to transfer or compress.
@@ -125,8 +125,8 @@ impl LayerTracker {
         *self.lock() = counter;
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Arc<Counter>> {
-        self.counter.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Arc<Counter>> {
+        self.counter.lock()
     }
 }
 

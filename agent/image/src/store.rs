@@ -32,9 +32,10 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use shoal_proto::spec::platform::Platform;
 use tokio::sync::Semaphore;
 
@@ -526,7 +527,7 @@ impl Inner {
     /// Returns the known owners of an image that is stored or is being pulled.
     pub(crate) fn owners(&self, id: &Digest) -> Owners {
         // Look at pulls first: an image is registered before its pull ends.
-        let pending = self.pending_owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let pending = self.pending_owners.lock();
         let mut owners =
             pending.get(id).and_then(Weak::upgrade).map(Arc::unwrap_or_clone).unwrap_or_default();
         owners.add(self.catalog.current().owners(id).cloned().unwrap_or_default());
@@ -536,7 +537,7 @@ impl Inner {
     /// Makes the owners of an image that is being pulled known while the result is kept.
     pub(crate) fn hold_owners(&self, id: &Digest, owners: Owners) -> Arc<Owners> {
         let owners = Arc::new(owners);
-        let mut pending = self.pending_owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending_owners.lock();
         pending.retain(|_, owners| owners.strong_count() > 0);
         pending.insert(id.clone(), Arc::downgrade(&owners));
         owners

@@ -23,10 +23,11 @@ mod sockets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub(crate) use self::destinations::Destinations;
@@ -271,7 +272,7 @@ impl FlowCleaner {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 
     /// Runs the pending cleanup and returns the number of deleted flows.
@@ -317,7 +318,7 @@ impl FlowCleaner {
     }
 
     fn delete_exited(&self) -> io::Result<usize> {
-        let mut socket = self.shared.cleanup_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut socket = self.shared.cleanup_lock.lock();
         let exited = self.state().exited.clone();
         let peers = exited.iter().filter(|address| self.state().is_on_network(address));
         if let Err(error) = sockets::abort(&peers.copied().collect()) {

@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use ipnet::IpNet;
@@ -112,7 +112,7 @@ struct Shared {
     deletions: Handle,
     antispoof: Antispoof,
     guard: Guard,
-    dns_leases: std::sync::Mutex<Persisted<DnsLeases>>,
+    dns_leases: parking_lot::Mutex<Persisted<DnsLeases>>,
     dns_clients: Mutex<DnsClients>,
     switch: Switch,
     switch_state: Mutex<Persisted<SwitchState>>,
@@ -301,7 +301,7 @@ impl Engine {
     }
 
     fn with_dns_leases<T>(&self, change: impl FnOnce(&mut DnsLeases) -> T) -> T {
-        let mut saved = self.shared.dns_leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.shared.dns_leases.lock();
         let mut leases = saved.get().clone();
         let result = change(&mut leases);
         saved.set(leases);

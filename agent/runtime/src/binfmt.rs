@@ -10,11 +10,11 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
 
 use crate::sys::{attach_mount, clone_mount, restrict_mount};
 
@@ -31,7 +31,7 @@ static EXAMINED: Mutex<Vec<u64>> = Mutex::new(Vec::new());
 /// Protects the binfmt_misc rules that were added since the last call. Warns once about each rule
 /// that cannot be protected.
 pub fn protect_emulators() {
-    let mut examined = EXAMINED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut examined = EXAMINED.lock();
     let rules = fs::read_dir(BINFMT_DIR).into_iter().flatten().flatten();
     let found = rules.filter_map(|rule| Some((rule.path(), rule.metadata().ok()?)));
     let found: Vec<_> = found.filter(|(_, found)| found.mode() & PROTECTED_BIT == 0).collect();

@@ -7,12 +7,13 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::sys::socket::{getsockopt, sockopt};
 use oci_spec::runtime::LinuxResources;
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use crate::archive::{

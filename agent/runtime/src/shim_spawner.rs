@@ -6,9 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::error::RuntimeError;
 use crate::launch::namespace_fds::SharedNamespaces;
@@ -79,7 +81,7 @@ impl Spawner {
     }
 
     fn take_spare(&self) -> Option<UnixStream> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.spare.lock().take()
     }
 
     /// Starts a spare shim in the background.
@@ -88,7 +90,7 @@ impl Spawner {
         let ready = move || {
             // Spawn before locking so that container starts are not blocked.
             let Ok(started) = this.start() else { return };
-            let mut spare = this.spare.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut spare = this.spare.lock();
             // If there is already a spare, dropping the new socket makes its shim exit.
             let _ = spare.get_or_insert(started);
         };

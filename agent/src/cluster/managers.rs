@@ -1,9 +1,10 @@
 //! Tracks the managers that this node can connect to.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::Feature;
 use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ impl Managers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Addresses> {
-        self.shared.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.addresses.lock()
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {

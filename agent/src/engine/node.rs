@@ -26,8 +26,9 @@ mod writable_dirs;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
 use shoal_ingress::Ingress;
@@ -137,7 +138,7 @@ impl Node {
 
     /// Locks the tasks that are no longer assigned to this node but have not exited yet.
     pub(crate) fn leaving(&self) -> MutexGuard<'_, BTreeMap<String, Task>> {
-        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leaving.lock()
     }
 
     /// Returns a container's log directory.

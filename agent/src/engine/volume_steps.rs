@@ -14,10 +14,11 @@ mod source;
 mod target;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
 use shoal_proto::v1::VolumeStep;
@@ -64,7 +65,7 @@ impl VolumeSteps {
     }
 
     fn states(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OperationState>>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 
     fn job(&self, step: VolumeStep) -> Job {

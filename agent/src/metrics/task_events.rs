@@ -1,8 +1,9 @@
 //! Counts restarts and scheduling delays, which the store does not keep, from the stream of commits.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::store::{Event, Object};
 use shoal_manager::raft::Raft;
@@ -76,6 +77,6 @@ impl TaskEvents {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, u64>> {
-        self.restarts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.restarts.lock()
     }
 }

@@ -6,12 +6,13 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_manager::ca::NodeCertificate;
@@ -81,7 +82,7 @@ impl Drop for PreauthLimits {
         let (UnauthenticatedConns(state), from) = &self.source;
         let more = (MAX_PREAUTH_BYTES - self.remaining).saturating_sub(FREE_BYTES);
         let cost = COST_PER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
-        let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = state.lock();
         let now = state.origin.elapsed();
         state.allowances.spend(host_key(*from), cost, now);
     }
@@ -112,7 +113,7 @@ impl UnauthenticatedConns {
     /// Admits a connection. Returns `None` if its host has exceeded the rate limit.
     fn admit(&self, from: SocketAddr) -> Option<PreauthLimits> {
         let slot = CancellationToken::new();
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let now = state.origin.elapsed();
         state.allowances.admit(host_key(from.ip()), CONNECTION_COST, Duration::ZERO, now)?;
         state.slots.remove_if(CancellationToken::is_cancelled);
@@ -132,7 +133,7 @@ impl UnauthenticatedConns {
     /// Counts a call and returns whether it is allowed. An excess call closes the connection,
     /// because rejecting a call costs more than sending one.
     pub(super) fn may_call(&self, from: SocketAddr) -> bool {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let Some((slot, calls)) = state.calls.get_mut(&from) else { return false };
         *calls += 1;
         if *calls <= MAX_PREAUTH_CALLS {
@@ -153,7 +154,7 @@ pub(super) struct WorkerConns(Arc<Mutex<BTreeMap<NodeId, Weak<NodeId>>>>);
 impl WorkerConns {
     /// Admits a connection. Returns `None` if the worker is at its limit.
     fn admit(&self, node: NodeId) -> Option<Arc<NodeId>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(known) = all.get(&node).and_then(Weak::upgrade) {
             return Some(known).filter(|known| Arc::strong_count(known) <= MAX_CONNS_PER_WORKER);
         }

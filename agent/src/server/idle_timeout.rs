@@ -2,10 +2,11 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Time of a connection's last read or write.
@@ -14,13 +15,13 @@ pub(crate) struct LastActivity(Arc<Mutex<Instant>>);
 
 impl LastActivity {
     fn touch(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.0.lock() = Instant::now();
     }
 
     /// Waits until the connection has been idle for `idle_timeout`.
     pub(crate) async fn wait_idle(&self, idle_timeout: Duration) {
         loop {
-            let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+            let idle = self.0.lock().elapsed();
             match idle_timeout.checked_sub(idle).filter(|rest| !rest.is_zero()) {
                 Some(rest) => tokio::time::sleep(rest).await,
                 None => return,

@@ -8,8 +8,7 @@ mod load;
 mod source;
 pub mod trial;
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use shoal_compose::Diagnostic;
 use shoal_proto::v1::projects_server::Projects;
 use shoal_proto::v1::{
@@ -125,11 +124,11 @@ struct Notes(Mutex<Vec<String>>);
 impl Notes {
     fn add(&self, event: &Event) {
         let text = event.to_string().trim_start_matches("warning: ").to_owned();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+        self.0.lock().push(text);
     }
 
     fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

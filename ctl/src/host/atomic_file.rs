@@ -8,9 +8,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FileType;
 use shoal_files::kind;
 use shoal_files::platform::mode_bits;
@@ -23,7 +23,7 @@ use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs, plan
 static TEMP_PATHS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn temp_paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-    TEMP_PATHS.lock().unwrap_or_else(PoisonError::into_inner)
+    TEMP_PATHS.lock()
 }
 
 /// Installs SIGHUP, SIGINT and SIGTERM handlers that remove temporary files and exit. Use it in

@@ -8,8 +8,8 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use prost::{Message, Name};
 use serde_json::Value;
 use shoal_docker::text::sanitize_json;
@@ -280,7 +280,7 @@ static NOT_FOUND_MESSAGES: Mutex<Vec<tonic::Status>> = Mutex::new(Vec::new());
 
 /// Returns the "not found" errors printed since the last call, for name suggestions.
 pub(crate) fn take_not_found() -> Vec<tonic::Status> {
-    std::mem::take(&mut NOT_FOUND_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner))
+    std::mem::take(&mut NOT_FOUND_MESSAGES.lock())
 }
 
 /// Prints an error to stderr. For a gRPC status, prints the server's message.
@@ -289,7 +289,7 @@ pub(crate) fn print_error(error: &anyhow::Error) {
         Some(status) if !status.message().is_empty() => {
             note(format_args!("error: {}", status.message()));
             if status.code() == tonic::Code::NotFound {
-                let mut missing = NOT_FOUND_MESSAGES.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut missing = NOT_FOUND_MESSAGES.lock();
                 missing.push(status.clone());
             }
         }

@@ -2,8 +2,9 @@
 //! that each commit affects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_core::dispatch::catalog::{AffectedNodes, Catalog};
 use shoal_core::dispatch::session::{AckedVersions, Session};
 use shoal_core::store::Store;
@@ -55,7 +56,7 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn version(&self) -> u64 {

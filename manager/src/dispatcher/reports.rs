@@ -1,9 +1,10 @@
 //! Commits the reports of all sessions in batches. Reports that arrive while one Raft entry commits
 //! form the next entry, subject to per-node rate limits.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_core::dispatch::status_reports::Reports;
 use shoal_core::store::Change;
 use tokio::sync::watch;
@@ -35,7 +36,7 @@ impl Writer {
 }
 
 fn lock(waiting: &Mutex<Reports>) -> MutexGuard<'_, Reports> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    waiting.lock()
 }
 
 async fn write(raft: Raft, waiting: Arc<Mutex<Reports>>, mut wake: watch::Receiver<()>) {

@@ -4,9 +4,10 @@
 //! counted if they also have the same client address, and each user has a quota per batch.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_core::store::{DENIED_ACTION, api_event};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::audit_client::AuditClient;
@@ -127,7 +128,7 @@ impl AuditLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.batch.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batch.lock()
     }
 
     /// Takes the next batch. If it is empty, the flush task must exit.

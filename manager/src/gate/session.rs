@@ -5,9 +5,10 @@
 //! memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use shoal_core::access::session;
 use shoal_core::dispatch::rate_limit::Limiter;
 use shoal_core::store::{Store, Token};
@@ -79,7 +80,7 @@ impl Sessions {
     async fn throttle_login(&self, token: TokenId) -> Result<(), Status> {
         let now = self.created.elapsed();
         let wait = {
-            let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut logins = self.logins.lock();
             logins.admit(token, LOGIN_INTERVAL, COMMIT_TIMEOUT, now)
         };
         let refusal = || Status::resource_exhausted("too many logins with this token; try again");

@@ -4,8 +4,9 @@
 //! between a subscriber's initial store and its first commit.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_core::store::Store;
 use shoal_core::watch::{Journal, Subject};
 use tokio::sync::{broadcast, watch};
@@ -64,7 +65,7 @@ pub(super) fn channel(store: Store, status: Status) -> (Publisher, PublishedStat
 impl Publisher {
     pub(super) fn commit(&self, commit: &Commit) {
         // The journal must cover every store that a reader can obtain.
-        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut journal = self.journal.lock();
         match commit.from_snapshot {
             true => *journal = Journal::new(&commit.store),
             false => journal.record(&commit.store, &commit.events),
@@ -142,8 +143,7 @@ impl PublishedState {
     }
 
     pub(super) fn changed_since(&self, index: u64, store: &Store) -> Option<BTreeSet<Subject>> {
-        let entries =
-            self.journal.lock().unwrap_or_else(PoisonError::into_inner).entries(index, store)?;
+        let entries = self.journal.lock().entries(index, store)?;
         Some(Journal::expand(entries, store))
     }
 

@@ -2,9 +2,10 @@
 //! manager runs in concurrent tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use shoal_core::clock_random::Context;
 use shoal_core::control_loops::Control;
 use shoal_core::dispatch::liveness::{Liveness, SessionGeneration};

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_core::clock_random::Context;
 use shoal_core::dispatch::status_validation;
 use shoal_core::store::{Change, Changes, Cluster, Meta, Node};
@@ -118,7 +119,7 @@ impl Manager {
         };
         let outbox: Arc<Mutex<Vec<Outgoing>>> = Arc::default();
         let box_end = Arc::clone(&outbox);
-        let send = Box::new(move |message| box_end.lock().unwrap().push(message));
+        let send = Box::new(move |message| box_end.lock().push(message));
         let opened = MemberThread::open(config, send, Box::new(move || random.bits()));
         let (member, published) =
             opened.unwrap_or_else(|error| panic!("host {}: {error}", self.host));
@@ -302,7 +303,7 @@ impl Manager {
 
     fn send(&mut self, world: &mut World) {
         let Some(running) = &mut self.running else { return };
-        let messages: Vec<Outgoing> = std::mem::take(&mut *running.outbox.lock().unwrap());
+        let messages: Vec<Outgoing> = std::mem::take(&mut *running.outbox.lock());
         for message in messages {
             let to = world.hosts_of_members.get(&message.to).copied();
             let copies = match to {

@@ -28,7 +28,7 @@ pub(crate) struct Lab {
     registry: Registry,
     /// Each attack's name, with evidence if it succeeded.
     attempts: RefCell<Vec<(String, Option<String>)>>,
-    _permit: std::sync::MutexGuard<'static, ()>,
+    _permit: parking_lot::MutexGuard<'static, ()>,
 }
 
 impl Lab {

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
-use std::sync::MutexGuard;
 
+use parking_lot::MutexGuard;
 use shoal_tests::traffic_generator::{Client, ClientMode};
 use shoal_tests::{Agent, Output, TestCluster, example, images_missing, serial_guard, skip, until};
 

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
@@ -69,7 +70,7 @@ impl Reporter {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<u32, BuildStep>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Marks all running steps as cancelled after another step has failed.

@@ -4,9 +4,9 @@ mod buildkit_compat;
 mod cache_keys;
 
 use std::fs;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_step::State;
@@ -28,7 +28,7 @@ struct FakeRunner {
 
 impl FakeRunner {
     fn take_runs(&self) -> Vec<String> {
-        std::mem::take(&mut *self.runs.lock().unwrap())
+        std::mem::take(&mut *self.runs.lock())
     }
 }
 
@@ -90,7 +90,7 @@ impl Runner for FakeRunner {
     fn run(&self, command: Command, output: mpsc::Sender<Output>) -> Running {
         let alive = Arc::clone(&self.alive);
         let line = command.args.last().cloned().unwrap_or_default();
-        let mut runs = self.runs.lock().unwrap();
+        let mut runs = self.runs.lock();
         let waits = line == "wait" || (line == "wait once" && !runs.contains(&line));
         runs.push(line);
         drop(runs);
@@ -276,7 +276,7 @@ async fn waiting_build_takes_over_cancelled_command() {
     let dockerfile = "FROM scratch\nRUN wait once\nRUN write a 1\n";
     let mut first = Box::pin(fixture.build(dockerfile));
     let begun = async {
-        while fixture.runner.runs.lock().unwrap().is_empty() {
+        while fixture.runner.runs.lock().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -404,8 +404,7 @@ async fn dropping_build_cancels_it_and_cleans_up() {
     let build = fixture
         .build("FROM scratch AS a\nRUN write a 1\nRUN wait\nFROM scratch\nCOPY --from=a / /\n");
     let waits = async {
-        while Arc::strong_count(&fixture.runner.alive) == 1
-            || fixture.runner.runs.lock().unwrap().len() < 2
+        while Arc::strong_count(&fixture.runner.alive) == 1 || fixture.runner.runs.lock().len() < 2
         {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -52,7 +53,7 @@ impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> SingleFlight<K, V, P> {
     where
         F: Future<Output = V> + Send + 'static,
     {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.retain(|_, flight| flight.strong_count() > 0);
         if let Some(flight) = open.get(&key).and_then(Weak::upgrade)
             && flight.result.borrow().is_none()

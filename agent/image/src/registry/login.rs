@@ -121,7 +121,7 @@ impl Session {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::super::client::Client;
     use super::super::config::TlsFiles;

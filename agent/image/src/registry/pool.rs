@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::auth::Authorization;
@@ -55,7 +56,7 @@ impl Registries {
     /// Returns the mirrors of `registry` that have not failed recently.
     pub(super) fn mirrors(&self, registry: &str) -> Vec<Mirror> {
         let mut mirrors = self.config.host(registry).mirrors;
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = self.failed.lock();
         mirrors.retain(|mirror| {
             failed.get(mirror.host()).is_none_or(|at| at.elapsed() > MIRROR_RETRY_INTERVAL)
         });
@@ -65,7 +66,7 @@ impl Registries {
     /// Records that a mirror is unavailable, so that it is skipped for a while.
     pub(super) fn note_failure(&self, mirror: &str, error: &RegistryError) {
         if error.is_unavailable() {
-            let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failed = self.failed.lock();
             failed.insert(mirror.to_owned(), Instant::now());
         }
     }
@@ -164,7 +165,7 @@ impl Registries {
             Some((metadata.modified().ok()?, metadata.len()))
         };
         let files: FileStamps = trust.files().map(|path| (path.clone(), stat(path))).collect();
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let key = (host.to_owned(), trust_level);
         if let Some((_, client)) = clients.get(&key).filter(|(known, _)| *known == files) {
             return Ok(client.clone());

@@ -1,9 +1,9 @@
 //! A session with one repository of one registry.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::header::RETRY_AFTER;
 use reqwest::{StatusCode, Url};
 
@@ -185,7 +185,7 @@ impl Session {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Authorization> {
-        self.authorization.lock().unwrap_or_else(PoisonError::into_inner)
+        self.authorization.lock()
     }
 }
 

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
@@ -133,7 +134,7 @@ impl SsrfGuard {
     }
 
     fn furthest(&self) -> MutexGuard<'_, Option<IpAddr>> {
-        self.0.furthest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.furthest.lock()
     }
 
     async fn addresses(self, name: String) -> io::Result<Vec<SocketAddr>> {

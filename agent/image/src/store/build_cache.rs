@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use shoal_files::atomic;
 
@@ -135,7 +135,7 @@ impl BuildCache {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn path(&self, id: &Digest) -> PathBuf {
@@ -204,7 +204,7 @@ impl Inner {
 
     /// Returns whether the cache is locked, in which case a lookup could block on disk I/O.
     pub(crate) fn is_build_cache_busy(&self) -> bool {
-        matches!(self.steps.state.try_lock(), Err(TryLockError::WouldBlock))
+        self.steps.state.is_locked()
     }
 
     /// Returns whether this operation has been cached for any inputs.

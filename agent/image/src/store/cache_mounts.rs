@@ -10,9 +10,10 @@ use std::collections::HashMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use shoal_files::{SafeDir, Walk};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -95,7 +96,7 @@ pub struct CachedDir {
 
 impl Caches {
     fn lock(&self, key: InstanceKey) -> Arc<RwLock<()>> {
-        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.locks.lock();
         Arc::clone(locks.entry(key).or_default())
     }
 
@@ -188,7 +189,7 @@ impl Inner {
                 true => None,
                 false => Some(inner.stage_cache(attrs, fill)?),
             };
-            let _changing = inner.caches.changing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _changing = inner.caches.changing.lock();
             let placed = install(&dir, &path, &name, new.as_ref());
             placed.map_err(|error| ImageError::io("create", &path, error))?;
             Ok(CacheGuard { path, _lock: lock })
@@ -281,7 +282,7 @@ impl Inner {
             let key = (id.to_owned(), number.parse().unwrap_or(0));
             let lock = self.caches.lock(key);
             let Ok(_exclusive) = lock.try_write() else { continue };
-            let _changing = self.caches.changing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _changing = self.caches.changing.lock();
             let parent = root(self.content.layout()).join(id);
             self.content.deleter().discard(&parent.join(number))?;
             if names(&parent)?.iter().all(|name| name.parse::<usize>().is_err()) {

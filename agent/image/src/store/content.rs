@@ -6,9 +6,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 use serde::{Deserialize, Serialize};
 
@@ -200,7 +200,7 @@ impl Content {
         // The lock holder may be blocked on a busy disk, so do not stall the async runtime.
         let state =
             self.state.try_lock().ok().map_or_else(|| run_blocking(|| self.state.lock()), Ok);
-        state.unwrap_or_else(PoisonError::into_inner)
+        state
     }
 
     pub(super) fn number(&self) -> u64 {

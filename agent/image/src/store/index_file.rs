@@ -10,8 +10,9 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::syncfs;
 use shoal_files::atomic;
 use tokio::sync::watch;
@@ -76,7 +77,7 @@ impl Catalog {
     }
 
     fn durable(&self) -> Arc<Index> {
-        Arc::clone(&self.durable.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.durable.lock())
     }
 
     /// Returns whether the current index is durable.
@@ -91,7 +92,7 @@ impl Catalog {
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
     ) -> Result<T, ImageError> {
         self.change(change, |index| {
-            let _disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+            let _disk = self.disk.lock();
             let pending = PendingSync { index: self.current(), durable: self.durable() };
             if pending.has_content() {
                 syncfs(File::open(self.path.with_file_name("."))?)?;
@@ -117,7 +118,7 @@ impl Catalog {
         change: impl FnOnce(&mut Index) -> Result<T, ImageError>,
         write: impl FnOnce(&Arc<Index>) -> io::Result<()>,
     ) -> Result<T, ImageError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let old = self.current();
         let mut index = Index::clone(&old);
         let result = change(&mut index)?;
@@ -135,7 +136,7 @@ impl Catalog {
     fn write(&self, index: &Arc<Index>) -> io::Result<()> {
         let bytes = serde_json::to_vec(&**index)?;
         atomic::replace(&self.path, |file| file.write_all(&bytes))?;
-        *self.durable.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(index);
+        *self.durable.lock() = Arc::clone(index);
         Ok(())
     }
 
@@ -146,14 +147,14 @@ impl Catalog {
 
     /// Returns the changes that are not durable yet, if any.
     pub(crate) fn pending_sync(&self) -> Option<PendingSync> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let pending = PendingSync { index: self.current(), durable: self.durable() };
         (pending.index != pending.durable).then_some(pending)
     }
 
     /// Persists the pending index. The caller must have synced its content.
     pub(crate) fn persist(&self, pending: &PendingSync) -> Result<(), ImageError> {
-        let _disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let _disk = self.disk.lock();
         // A concurrent removal may already have persisted a newer index.
         if !Arc::ptr_eq(&self.durable(), &pending.durable) {
             return Ok(());
@@ -164,7 +165,7 @@ impl Catalog {
 
     /// Calls `inspect` with the index while blocking writers.
     pub(crate) fn with_locked<T>(&self, inspect: impl FnOnce(&Index) -> T) -> T {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         inspect(&self.current())
     }
 }

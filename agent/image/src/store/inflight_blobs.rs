@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::oci::digest::Digest;
 
@@ -27,7 +29,7 @@ pub(crate) struct InflightGuard {
 
 impl InflightBlobs {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, InflightBlob>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn begin(&self, blob: &Digest) -> InflightGuard {

@@ -1,9 +1,9 @@
 //! A temporary denylist of peers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use shoal_proto::NodeId;
 
 /// Peers that sent corrupt data or did not respond, each with the time its entry expires.
@@ -12,14 +12,14 @@ pub(crate) struct Denylist(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl Denylist {
     pub(crate) fn add(&self, node: NodeId, time: Duration) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let until = all.entry(node).or_insert_with(Instant::now);
         *until = (*until).max(Instant::now() + time);
     }
 
     /// Returns the currently denylisted nodes.
     pub(crate) fn active(&self) -> BTreeSet<NodeId> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, until| *until > Instant::now());
         all.keys().copied().collect()
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures_util::future::try_join_all;
@@ -250,7 +250,7 @@ impl<'a> Transfer<'a> {
         others: &[String],
         row: &LayerTracker,
     ) -> Result<LayerBlob, ImageError> {
-        let pushed = || self.store.pushed_blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let pushed = || self.store.pushed_blobs.lock();
         let counter = row.counter();
         let known = pushed().get(layer).cloned();
         if let Some(blob) = known

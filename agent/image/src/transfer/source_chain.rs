@@ -2,10 +2,11 @@
 //! source has its own credentials and failure tracking.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use tokio::sync::mpsc;
 
@@ -105,7 +106,7 @@ impl SourceChain {
     }
 
     fn corrupt(&self) -> MutexGuard<'_, BTreeMap<Digest, CorruptTransfers>> {
-        self.corrupt.lock().unwrap_or_else(PoisonError::into_inner)
+        self.corrupt.lock()
     }
 
     /// Fetches and verifies a manifest or index by tag or digest. Peers are never trusted to
@@ -221,7 +222,7 @@ impl SourceChain {
         if self.store.blocking(digest.as_str(), write).await.is_ok() {
             search.mark_stored();
         }
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
+        self.shared.lock().push(lease);
     }
 
     /// Streams a layer into `feed`, resuming at the offset in `progress`. Returns `Ok` if the

@@ -1,8 +1,9 @@
 //! Tests for saving and loading image archives, including archives written by other tools.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::json;
 use shoal_image::{Digest, ImageError, LoadError, Loaded, PruneOptions};
 
@@ -18,7 +19,7 @@ struct Buffer(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Buffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -30,7 +31,7 @@ async fn save(store: &Store, names: &[&str]) -> Vec<u8> {
     let buffer = Buffer::default();
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     store.store.save(&names, buffer.clone()).await.unwrap();
-    std::mem::take(&mut *buffer.0.lock().unwrap())
+    std::mem::take(&mut *buffer.0.lock())
 }
 
 async fn load(store: &Store, archive: &[u8]) -> Result<Vec<Loaded>, ImageError> {

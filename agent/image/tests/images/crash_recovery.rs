@@ -7,10 +7,11 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use shoal_image::{CommitOptions, Digest, ImageStore, ImportOptions, PruneOptions, RegistryConfig};
 
 use crate::image_fixtures::{big, image, tar};
@@ -138,7 +139,7 @@ async fn run_workload(dir: &Path, registry: &str) {
             store.remove_snapshot(&id).await.unwrap();
             let archive = Archive::default();
             store.save(&[name], archive.clone()).await.unwrap();
-            let bytes = std::mem::take(&mut *archive.0.lock().unwrap());
+            let bytes = std::mem::take(&mut *archive.0.lock());
             store.load(&bytes[..]).await.unwrap();
         }
     };
@@ -165,7 +166,7 @@ struct Archive(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Archive {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> std::io::Result<()> {

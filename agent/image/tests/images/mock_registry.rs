@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use shoal_image::{Credentials, Digest, RegistryCredentials};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
@@ -145,20 +146,20 @@ impl Server {
 
     pub(crate) fn put(&self, path: &str, kind: &str, bytes: &[u8]) {
         let content = (kind.to_owned(), bytes.to_vec());
-        self.state.lock().unwrap().content.insert(path.to_owned(), content);
+        self.state.lock().content.insert(path.to_owned(), content);
     }
 
     pub(crate) fn fault(&self, path: &str, fault: Fault) {
-        self.state.lock().unwrap().faults.entry(path.to_owned()).or_default().push_back(fault);
+        self.state.lock().faults.entry(path.to_owned()).or_default().push_back(fault);
     }
 
     pub(crate) fn set_auth(&self, access: AuthMode) {
-        self.state.lock().unwrap().access = access;
+        self.state.lock().access = access;
     }
 
     /// Invalidates all tokens issued so far.
     pub(crate) fn expire_tokens(&self) {
-        self.state.lock().unwrap().tokens += 1;
+        self.state.lock().tokens += 1;
     }
 
     /// Releases all current and future held responses.
@@ -168,18 +169,18 @@ impl Server {
 
     /// Returns the number of requests for a path.
     pub(crate) fn request_count(&self, path: &str) -> usize {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         state.requests.iter().filter(|request| request.split(' ').next() == Some(path)).count()
     }
 
     /// Returns the path and Authorization header of every request so far.
     pub(crate) fn authorizations(&self) -> Vec<(String, String)> {
-        self.state.lock().unwrap().authorizations.clone()
+        self.state.lock().authorizations.clone()
     }
 
     /// Returns all content requests so far.
     pub(crate) fn requests(&self) -> Vec<String> {
-        self.state.lock().unwrap().requests.clone()
+        self.state.lock().requests.clone()
     }
 }
 
@@ -189,7 +190,7 @@ fn respond(
     address: SocketAddr,
     request: &Request<Bytes>,
 ) -> Response<Body> {
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     let get = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     let authorization = get(header::AUTHORIZATION).unwrap_or_default();
     state.authorizations.push((request.uri().path().to_owned(), authorization.to_owned()));

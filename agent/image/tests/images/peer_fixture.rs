@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use shoal_core::image::locations::{self, ContentKey, ImageLocations, SessionToken};
 use shoal_image::{
     BlobPart, BlobRequest, Digest, ImageIdentifiers, ImageStore, Peer, PeerError, Peers, Reference,
@@ -86,56 +87,56 @@ impl Network {
         let id = NodeId::from_bits(number);
         let state = Arc::downgrade(&self.state);
         store.set_peers(Arc::new(FakePeers { node_id: id, state, started_at: self.started_at }));
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let registration = state.holders.begin_session(id, &format!("10.0.{}.1:2377", number / 10));
         state.stores.insert(id, store.clone());
         Node { id, store, registration, _dir: dir }
     }
 
     pub(crate) fn set_behavior(&self, node: &Node, behavior: PeerBehavior) {
-        self.state.lock().unwrap().behavior.insert(node.id, behavior);
+        self.state.lock().behavior.insert(node.id, behavior);
     }
 
     /// Reports to the managers that the node has these manifests.
     pub(crate) fn announce(&self, node: &Node, documents: &[Digest]) {
         let keys = documents.iter().filter_map(|one| ContentKey::from_digest(one.as_str()));
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.holders.record_images(node.id, node.registration, keys, std::iter::empty());
     }
 
     /// Makes the node unreachable.
     pub(crate) fn disconnect(&self, node: NodeId) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.stores.remove(&node);
     }
 
     /// Marks the image as needed by a service.
     pub(crate) fn need(&self, name: &Reference) {
-        self.state.lock().unwrap().needed.insert(name.to_string());
+        self.state.lock().needed.insert(name.to_string());
     }
 
     /// Returns the image removals reported by all nodes, in order.
     pub(crate) fn removed(&self) -> Vec<Removal> {
-        self.state.lock().unwrap().removed.clone()
+        self.state.lock().removed.clone()
     }
 
     /// Returns the nodes that have looked up a blob.
     pub(crate) fn requesters(&self, blob: &Digest) -> BTreeSet<NodeId> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let matching = state.searches.iter().filter(|(one, ..)| one == blob);
         matching.map(|(_, node, _)| *node).collect()
     }
 
     /// Returns the nodes that found no peer for a blob and fell back to the registry.
     pub(crate) fn registry_fallbacks(&self, blob: &Digest) -> Vec<NodeId> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let matching = state.searches.iter().filter(|(one, _, found)| one == blob && !found);
         matching.map(|(_, node, _)| *node).collect()
     }
 
     /// Returns the highest number of chunk requests received by any node.
     pub(crate) fn max_chunks_served(&self) -> usize {
-        self.state.lock().unwrap().chunks_served.values().copied().max().unwrap_or(0)
+        self.state.lock().chunks_served.values().copied().max().unwrap_or(0)
     }
 }
 
@@ -148,7 +149,7 @@ impl Node {
 
 impl FakePeers {
     fn with<T>(&self, work: impl FnOnce(&mut State) -> T) -> Option<T> {
-        self.state.upgrade().map(|state| work(&mut state.lock().unwrap()))
+        self.state.upgrade().map(|state| work(&mut state.lock()))
     }
 }
 

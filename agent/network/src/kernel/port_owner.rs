@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use scan_budget::Budget;
 
@@ -49,7 +50,7 @@ fn tables(protocol: Protocol) -> &'static [&'static str] {
 
 /// Returns the sockets listening on a port that was just found to be in use.
 fn listening(protocol: Protocol, port: u16) -> Vec<Listener> {
-    let mut seen = LISTENER_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = LISTENER_CACHE.lock();
     let is_known =
         |(at, ports): &(Instant, Listeners)| at.elapsed() < CACHE_TTL && ports.contains_key(&port);
     // If the time budget is exhausted, fall back to the cached list.
@@ -119,7 +120,7 @@ pub(crate) fn owner_at(
     matches: impl Fn(IpAddr) -> bool,
 ) -> Option<String> {
     let (inode, address) = listening(protocol, port).into_iter().find(|(_, at)| matches(*at))?;
-    let mut programs = PROCESS_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut programs = PROCESS_CACHE.lock();
     let known = programs.get(&(protocol, port)).filter(|(known, _)| *known == inode).cloned();
     let search = || PROCESS_BUDGET.spend(|deadline| find_process(&inode, deadline));
     let program = match known.map_or_else(search, |(_, program)| Ok(Some(program))) {
@@ -171,7 +172,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap();
         // The cache may still list another test's socket on this port.
-        for (_, ports) in LISTENER_CACHE.lock().unwrap().values_mut() {
+        for (_, ports) in LISTENER_CACHE.lock().values_mut() {
             ports.remove(&own.port());
         }
         let owner = owner(Protocol::Tcp, own.port()).unwrap();

@@ -2,8 +2,9 @@
 //! are rejected, so that descriptors remain available for other clients.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A shared pool of file descriptors. Each key may use a fixed fraction of what the other keys
@@ -67,7 +68,7 @@ impl<K: Ord> Drop for FdPermit<K> {
 }
 
 fn locked<K>(usage: &Mutex<Usage<K>>) -> MutexGuard<'_, Usage<K>> {
-    usage.lock().unwrap_or_else(PoisonError::into_inner)
+    usage.lock()
 }
 
 /// Raises the soft RLIMIT_NOFILE to the hard limit and returns the effective limit. The low default

@@ -4,9 +4,11 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::Process;
@@ -73,7 +75,7 @@ impl ActiveCopies {
 }
 
 fn locked<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock().unwrap_or_else(PoisonError::into_inner)
+    what.lock()
 }
 
 fn identify(layer: &Path) -> io::Result<Layer> {

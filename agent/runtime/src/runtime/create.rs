@@ -4,7 +4,6 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use rustix::thread::CapabilitySet;
@@ -263,7 +262,7 @@ impl Runtime {
     }
 
     fn filter(&self, capabilities: u64) -> Result<Option<Program>, RuntimeError> {
-        let mut filters = self.shared.filters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut filters = self.shared.filters.lock();
         if let Some((_, program)) = filters.iter().find(|(known, _)| *known == capabilities) {
             return Ok(program.clone());
         }

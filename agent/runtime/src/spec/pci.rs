@@ -4,7 +4,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::entries;
 
@@ -13,7 +14,7 @@ use super::entries;
 pub(super) fn resource_files() -> io::Result<Vec<String>> {
     static CACHE: Mutex<(Vec<PathBuf>, Vec<String>)> = Mutex::new((Vec::new(), Vec::new()));
     let devices = entries(Path::new("/sys/bus/pci/devices"))?;
-    let mut known = CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = CACHE.lock();
     if known.0 != devices {
         let files = devices
             .iter()

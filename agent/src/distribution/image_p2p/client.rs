@@ -1,11 +1,12 @@
 //! Client for fetching image blobs from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_core::image::locations::ContentKey;
 use shoal_image::{
     BlobPart, BlobRequest, Digest, ImageIdentifiers, Peer, PeerError, Peers, Removal,
@@ -56,7 +57,7 @@ impl PeerClient {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (String, Channel)>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 
     /// Returns a cached, lazily connected channel to a peer.

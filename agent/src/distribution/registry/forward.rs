@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::body::Body;
 use http::header::{CONNECTION, EXPECT, HOST, RANGE, TRANSFER_ENCODING};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Version};
+use parking_lot::MutexGuard;
 use shoal_core::store::Store;
 use shoal_image::Digest;
 use shoal_proto::NodeId;
@@ -189,7 +189,7 @@ impl Registry {
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
-        self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.channels.lock()
     }
 
     /// Returns a cached or new connection to a manager, which must present a manager certificate.

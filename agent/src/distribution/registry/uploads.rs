@@ -2,13 +2,14 @@
 //! becomes visible only after its digest is verified. Abandoned uploads expire.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use http::header::{CONTENT_RANGE, LOCATION, RANGE};
 use http::{HeaderName, Method, Request, Response, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use shoal_image::{BlobUpload, Digest};
 use tokio::sync::OwnedMutexGuard;
@@ -45,7 +46,7 @@ type UploadGuard = OwnedMutexGuard<Option<BlobUpload>>;
 
 impl Uploads {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Upload>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Discards expired uploads and returns whether any remain.
@@ -91,7 +92,7 @@ impl Upload {
     }
 
     fn used(&self) -> MutexGuard<'_, Instant> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 
     fn idle(&self) -> Duration {

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{HistoryAttribute, HistoryEntry, WatchHistoryRequest};
@@ -34,7 +35,7 @@ pub(crate) struct EventLog {
 
 impl EventLog {
     fn lock(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     /// Records a container event. As in Docker, the labels are included as attributes.

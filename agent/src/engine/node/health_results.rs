@@ -1,8 +1,8 @@
 //! Recent health check results per container. Kept only in memory to avoid a disk write per check.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::v1::HealthResult;
 
 /// Number of results kept per container, as in Docker.
@@ -23,7 +23,7 @@ pub(crate) struct HealthHistory {
 
 impl HealthResults {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, HealthHistory>> {
-        self.containers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.containers.lock()
     }
 
     pub(crate) fn add(&self, container: &str, result: HealthResult) {

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_network::Desired;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::NODE_SUBNET;
@@ -34,7 +34,7 @@ struct State {
 
 impl IngressDrain {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the routes of local tasks, by task ID.

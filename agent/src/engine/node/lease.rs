@@ -3,9 +3,9 @@
 //! clock ([`shoal_runtime::uptime`]).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// Maximum number of unacknowledged heartbeats to track.
@@ -27,7 +27,7 @@ struct State {
 
 impl Lease {
     fn change(&self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         change(&mut state);
         let until = state.from.zip(state.length).map(|(from, length)| from + length);
         self.until.send_if_modified(|known| std::mem::replace(known, until) != until);

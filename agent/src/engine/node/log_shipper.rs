@@ -16,9 +16,10 @@ mod syslog;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::spec::log::REMOTE_DRIVERS;
 use shoal_proto::v1::NodeWarnings;
 use tokio::sync::watch;
@@ -155,7 +156,7 @@ impl LogShipper {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn assign(&self, id: &str, assignment: Assignment) {

@@ -1,7 +1,8 @@
 //! Tracks the tasks that an operator restarted with `ctl restart`.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Tasks that are being stopped for a manual restart.
 #[derive(Debug, Default)]
@@ -9,11 +10,11 @@ pub(crate) struct Restarts(Mutex<BTreeSet<String>>);
 
 impl Restarts {
     pub(crate) fn request(&self, task: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(task.to_owned());
+        self.0.lock().insert(task.to_owned());
     }
 
     /// Returns whether a restart was requested for the task, and clears the request.
     pub(crate) fn take(&self, task: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(task)
+        self.0.lock().remove(task)
     }
 }

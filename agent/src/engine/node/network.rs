@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
+use parking_lot::RwLock;
 use shoal_network::{ApplyReport, Desired, Engine, Network, NetworkError};
 use tokio::sync::{Mutex, watch};
 
@@ -102,7 +103,7 @@ impl NodeNetwork {
     pub(crate) fn cluster_address_filter(&self) -> impl Fn(IpAddr) -> bool + use<> {
         let subnets = Arc::clone(&self.subnets);
         move |address| {
-            let subnets = subnets.read().unwrap_or_else(PoisonError::into_inner);
+            let subnets = subnets.read();
             subnets.iter().any(|subnet| subnet.contains(&address))
         }
     }
@@ -122,7 +123,7 @@ impl NodeNetwork {
             let ipv6 = network.subnet6.map(IpNet::V6);
             [IpNet::V4(network.subnet)].into_iter().chain(ipv6)
         });
-        *self.subnets.write().unwrap_or_else(PoisonError::into_inner) = subnets.collect();
+        *self.subnets.write() = subnets.collect();
         parts.cluster = cluster;
         self.apply(&mut parts).await
     }

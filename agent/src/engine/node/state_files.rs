@@ -9,10 +9,11 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 
@@ -109,7 +110,7 @@ impl StateFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, bool> {
-        self.is_catching_up.lock().unwrap_or_else(PoisonError::into_inner)
+        self.is_catching_up.lock()
     }
 
     /// Saves a file atomically and durably (fsync).

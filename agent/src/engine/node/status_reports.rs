@@ -2,8 +2,8 @@
 //! then only changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
@@ -38,7 +38,7 @@ struct State {
 
 impl Reports {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn put(&self, task: &str, mut status: TaskStatus) {

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shoal_files::atomic;
 use shoal_files::writable_dirs::{MAX_BYTES, WritableDirs};
 
@@ -60,7 +60,7 @@ impl WritableDirStore {
         if wanted.count() == 0 {
             return Ok(());
         }
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let new = wanted.additions_to(&state.written);
         if new.count() == 0 {
             return Ok(());
@@ -86,7 +86,7 @@ impl WritableDirStore {
 
     /// Runs a query on the list without cloning it.
     pub(crate) fn with<T>(&self, query: impl FnOnce(&WritableDirs) -> T) -> T {
-        query(&self.state.lock().unwrap_or_else(PoisonError::into_inner).written)
+        query(&self.state.lock().written)
     }
 
     fn drop_missing(&self, state: &mut State) -> io::Result<()> {

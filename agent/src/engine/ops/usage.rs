@@ -11,9 +11,10 @@ mod volume_sizes;
 mod window;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_ingress::proxy::RouteStats;
 use shoal_proto::v1;
@@ -165,5 +166,5 @@ fn unix_seconds(time: SystemTime) -> i64 {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -6,9 +6,10 @@ use std::fs;
 use std::io::{self, Chain, Cursor, ErrorKind, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
+use parking_lot::Mutex;
 use shoal_files::platform::file_id;
 use shoal_files::{SafeDir, split};
 use shoal_proto::v1::build_context::Source as Wire;
@@ -53,7 +54,7 @@ impl Archive {
 
     /// Takes the stream, or returns `None` if it was already taken.
     pub(super) fn take(&self) -> Option<Box<dyn Read + Send>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 

@@ -4,10 +4,10 @@ use std::future::pending;
 use std::io::{self, IsTerminal, Read, Write};
 use std::pin::pin;
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
+use parking_lot::{Mutex, MutexGuard};
 use shoal_docker::detach_keys::Detector;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalSize};
@@ -65,7 +65,7 @@ struct InputSender(Mutex<mpsc::Sender<Input>>);
 
 impl InputSender {
     fn current(&self) -> MutexGuard<'_, mpsc::Sender<Input>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn replace(&self, sender: mpsc::Sender<Input>) {

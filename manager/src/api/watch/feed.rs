@@ -2,9 +2,10 @@
 //! reservations, and confirming the quorum. It runs only while a watch is open.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use shoal_core::store::Store;
 use shoal_core::view::RaftGroup;
 use shoal_core::watch::Subject;
@@ -93,7 +94,7 @@ pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
 
 impl SharedFeed {
     pub(super) fn get_or_start(&self, raft: &Raft) -> Arc<Feed> {
-        let mut shared = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.lock();
         let feed = shared.upgrade().unwrap_or_else(|| Arc::new(Feed::start(raft)));
         *shared = Arc::downgrade(&feed);
         feed

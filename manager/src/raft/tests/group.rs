@@ -1,8 +1,9 @@
 //! Tests of multi-member Raft groups in one process, with on-disk logs and a simulated network.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -23,7 +24,7 @@ impl Network {
     fn outbox(&self, from: u64) -> Outbox {
         let shared = self.shared.clone();
         Box::new(move |message| {
-            let mut links = shared.lock().unwrap();
+            let mut links = shared.lock();
             let lost = links.partitioned.contains(&from) || links.partitioned.contains(&message.to);
             if message.is_snapshot() {
                 links.snapshots += usize::from(!lost);
@@ -39,7 +40,7 @@ impl Network {
     }
 
     fn set_partitioned(&self, member: u64, partitioned: bool) {
-        let mut links = self.shared.lock().unwrap();
+        let mut links = self.shared.lock();
         if partitioned {
             links.partitioned.insert(member)
         } else {
@@ -51,7 +52,7 @@ impl Network {
 fn deliver_snapshot(links: &Mutex<Links>, from: u64, message: Outgoing, lost: bool) {
     let to = message.to;
     let read = message.complete().ok().filter(|_| !lost);
-    let links = links.lock().unwrap();
+    let links = links.lock();
     if let Some(sender) = links.members.get(&from) {
         sender.sent_snapshot(to, read.is_some());
     }
@@ -96,7 +97,7 @@ impl Group {
             ..scratch.config()
         };
         let raft = raft_start(config, self.network.outbox(member)).await;
-        self.network.shared.lock().unwrap().members.insert(member, raft.clone());
+        self.network.shared.lock().members.insert(member, raft.clone());
         self.members.insert(member, raft);
     }
 
@@ -113,7 +114,7 @@ impl Group {
     }
 
     async fn crash(&mut self, member: u64) {
-        self.network.shared.lock().unwrap().members.remove(&member);
+        self.network.shared.lock().members.remove(&member);
         self.members.remove(&member).unwrap().shutdown().await;
     }
 
@@ -121,7 +122,7 @@ impl Group {
     async fn leader(&self) -> Raft {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let partitioned = self.network.shared.lock().unwrap().partitioned.clone();
+            let partitioned = self.network.shared.lock().partitioned.clone();
             let leading = self.members.iter().filter(|(id, _)| !partitioned.contains(id));
             let leading = leading.filter(|(_, raft)| is_leader(raft.leadership()));
             if let Some((_, raft)) = leading.max_by_key(|(_, raft)| raft.status().term) {
@@ -262,11 +263,11 @@ async fn lagging_member_installs_and_persists_snapshot() {
     for number in 0..150 {
         group.write(number).await;
     }
-    let before = group.network.shared.lock().unwrap().snapshots;
+    let before = group.network.shared.lock().snapshots;
     group.open(offline, BootstrapMode::New).await;
     let all: Vec<u64> = (0..150).collect();
     group.wait_for_stacks(&all).await;
-    assert!(group.network.shared.lock().unwrap().snapshots > before, "no snapshot was sent");
+    assert!(group.network.shared.lock().snapshots > before, "no snapshot was sent");
     group.crash(offline).await;
     group.open(offline, BootstrapMode::New).await;
     group.write(150).await;
@@ -311,13 +312,11 @@ async fn slow_snapshot_read_does_not_block_leader() {
     let leader = group.leader().await;
     let (id, term) = (leader.status().id, leader.status().term);
     let slow = SlowDisk::new(&group.dirs[&id]);
-    let before = group.network.shared.lock().unwrap().snapshots;
+    let before = group.network.shared.lock().snapshots;
     group.open(offline, BootstrapMode::New).await;
     let network = group.network.clone();
-    wait_until("a snapshot transfer starts", async || {
-        network.shared.lock().unwrap().snapshots > before
-    })
-    .await;
+    wait_until("a snapshot transfer starts", async || network.shared.lock().snapshots > before)
+        .await;
     for number in 150..155 {
         group.write(number).await;
     }

@@ -4,9 +4,10 @@
 //! keeps the response in memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -27,7 +28,7 @@ impl<K> Default for ConcurrencyLimiter<K> {
 impl<K: Ord> ConcurrencyLimiter<K> {
     /// Returns the semaphore for `caller`, creating it with `limit` permits if needed.
     pub fn semaphore_for(&self, caller: K, limit: usize) -> Arc<Semaphore> {
-        let mut semaphores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut semaphores = self.0.lock();
         if semaphores.len() >= PRUNE_THRESHOLD
             && semaphores.len() == semaphores.len().next_power_of_two()
         {

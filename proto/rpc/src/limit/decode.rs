@@ -3,11 +3,12 @@
 //! An empty list element takes two bytes on the wire but hundreds in memory, so the limits apply to
 //! the estimated decoded size. All calls of a peer reserve that size from one budget.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
+use parking_lot::Mutex;
 use prost::bytes::BytesMut;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -81,7 +82,7 @@ impl Reservation {
     }
 
     fn try_grow_to(&self, bytes: u32) -> bool {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         let missing = bytes.saturating_sub(held.as_ref().map_or(0, |own| own.num_permits() as u32));
         let Ok(more) = Arc::clone(&self.budget).try_acquire_many_owned(missing) else {
             return false;

@@ -6,9 +6,10 @@
 //! both.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use shoal_proto::spec::platform::Platform;
@@ -203,7 +204,7 @@ impl RemoteCache {
 
 /// Returns the records sorted and deduplicated, so that the order does not depend on stage timing.
 fn sorted_records(records: &CacheRecords) -> Vec<CacheRecord> {
-    let mut all = records.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let mut all = records.lock().clone();
     all.sort_by(|a, b| a.keys.cmp(&b.keys));
     all.dedup_by(|a, b| a.keys == b.keys);
     all

@@ -2,7 +2,7 @@
 //! result. Stages and concurrent builds often start with the same steps.
 
 use std::collections::BTreeMap;
-use std::sync::{self, Arc, PoisonError, Weak};
+use std::sync::{self, Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) struct InflightSteps(sync::Mutex<BTreeMap<Digest, Weak<InflightStep>>
 
 impl InflightSteps {
     fn entry(&self, step: &Digest) -> Arc<InflightStep> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(entry) = all.get(step).and_then(Weak::upgrade) {
             return entry;
         }
@@ -51,7 +51,7 @@ impl BuildInflightSteps {
         no_cache: bool,
         all: &InflightSteps,
     ) -> Arc<InflightStep> {
-        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = self.0.lock();
         let entry = steps.entry((step, no_cache));
         let find =
             |(step, _): &(Digest, bool)| if no_cache { Arc::default() } else { all.entry(step) };

@@ -12,9 +12,9 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use rustix::fs::{Stat, fstat};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{SafeDir, XattrReader, has_holes, has_reliable_ctime, next_data};
@@ -76,7 +76,7 @@ pub(crate) struct HashCache {
 
 impl HashCache {
     pub(in crate::build) fn find(&self, identity: &FileVersion) -> Option<FileHash> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let (young, old) = &mut *known;
         if let Some(sum) = young.get(identity) {
             return Some(*sum);
@@ -110,7 +110,7 @@ impl HashCache {
 
     /// Caches the hash of a file that is not being modified.
     pub(in crate::build) fn insert(&self, identity: FileVersion, sum: FileHash) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if known.0.len() >= MAX_ENTRIES {
             known.1 = std::mem::take(&mut known.0);
         }
@@ -130,7 +130,7 @@ impl HashCache {
 
     /// Removes a stale hash so that the file is read again.
     pub(in crate::build) fn invalidate(&self, identity: &FileVersion) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.0.remove(identity);
         known.1.remove(identity);
     }

@@ -2,7 +2,7 @@
 //! storing runs on one blocking thread.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use serde_json::json;
@@ -81,7 +81,7 @@ impl CopyLayerBuilder {
             None => None,
         };
         let record = CacheRecord { keys: self.keys.clone(), result };
-        self.cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
+        self.cache_records.lock().push(record);
         Some(StepOutcome { id, layer, created, is_cached: true, is_recorded: true })
     }
 

@@ -2,9 +2,10 @@
 //! their dependencies. Parallelism is limited by the number of CPU cores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use shoal_dockerfile::{
     Dockerfile, Instruction, Kind, Origin, Plan, RunConfig, SourceLocation, StageState,
@@ -173,14 +174,13 @@ impl Solver {
 
     /// Returns the cell that the first step to use the cache mount `name` initializes.
     pub(in crate::build) fn cache_mount_first_use(&self, name: &str) -> Arc<OnceCell<()>> {
-        let mut used = self.cache_mounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.cache_mounts.lock();
         Arc::clone(used.entry(name.to_owned()).or_default())
     }
 
     /// Waits for pending cache writes so that the next build can use them.
     pub(in crate::build) async fn flush_cache_writes(&self) {
-        let writes =
-            std::mem::take(&mut *self.cache_writes.lock().unwrap_or_else(PoisonError::into_inner));
+        let writes = std::mem::take(&mut *self.cache_writes.lock());
         for one in writes {
             // The task logs its own errors.
             let _ = one.await;

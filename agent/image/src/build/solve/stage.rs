@@ -1,7 +1,7 @@
 //! Executes the instructions of one stage in order.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::try_join_all;
@@ -554,7 +554,7 @@ impl<'a> StageBuilder<'a> {
             let (keys, result) =
                 (keys.await?, StepResult { id, description, layer, created, about: operation });
             let one = CacheRecord { keys: keys.clone(), result: result.clone() };
-            cache_records.lock().unwrap_or_else(PoisonError::into_inner).push(one);
+            cache_records.lock().push(one);
             store.blocking("the build cache", move |store| store.cache_step(&keys, result)).await
         };
         let mut alive = self.solver.alive.clone();
@@ -573,7 +573,7 @@ impl<'a> StageBuilder<'a> {
                 () = deadline => {}
             }
         });
-        self.solver.cache_writes.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+        self.solver.cache_writes.lock().push(task);
     }
 
     /// Returns the creation time for new layers: `SOURCE_DATE_EPOCH` if set, otherwise the current

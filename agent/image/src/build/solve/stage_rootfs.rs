@@ -4,8 +4,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::build::merged_layers::Tree;
@@ -91,7 +92,7 @@ impl LayerCache {
         store: &Arc<Inner>,
         diff_ids: &[Digest],
     ) -> Option<StageRootfs> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let layer = |diff_id: &Digest| match known.entry(diff_id.clone()) {
             Entry::Occupied(own) => Some(Arc::clone(own.get())),
             Entry::Vacant(own) => Some(Arc::clone(own.insert(Layer::existing(store, diff_id)?))),

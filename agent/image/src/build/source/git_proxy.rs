@@ -6,13 +6,14 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use parking_lot::Mutex;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -101,12 +102,7 @@ impl GitProxy {
 
     /// Returns the reason for the most recent connection failure, which SOCKS cannot convey to Git.
     pub(in crate::build) fn last_error(&self) -> Option<String> {
-        self.state
-            .last_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .map(ToString::to_string)
+        self.state.last_error.lock().as_ref().map(ToString::to_string)
     }
 }
 
@@ -163,7 +159,7 @@ impl ProxyState {
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
             }
             Err(reason) => {
-                *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
+                *self.last_error.lock() = Some(reason);
                 client.write_all(&encode_reply(FAILED)).await
             }
         }

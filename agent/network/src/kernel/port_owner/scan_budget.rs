@@ -1,8 +1,9 @@
 //! Time budget for procfs searches. They block network updates, and any local user can slow them
 //! down by opening a million sockets.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Maximum search time after an idle period.
 const BURST: Duration = Duration::from_millis(500);
@@ -19,7 +20,7 @@ impl Budget {
 
     /// Runs `search` with a deadline and charges the elapsed time to the budget.
     pub(super) fn spend<T>(&self, search: impl FnOnce(Instant) -> T) -> T {
-        let mut replenished_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replenished_at = self.0.lock();
         let begin = Instant::now();
         let owed = replenished_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(begin));
         let found = search(begin + BURST.saturating_sub(owed / SHARE));

@@ -7,9 +7,9 @@
 use std::io::IoSlice;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::sync::Mutex;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+use parking_lot::Mutex;
 use rustix::net::{SendFlags, sendto};
 use tokio::net::UdpSocket;
 

@@ -6,8 +6,9 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::net::sockopt::{socket_domain, socket_error, socket_type};
 use rustix::net::{AddressFamily, SocketType, connect_unspec};
 use tokio::net::{TcpSocket, UdpSocket};

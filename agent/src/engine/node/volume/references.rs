@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Debug)]
 pub(super) struct VolumeRefs {
@@ -33,7 +34,7 @@ impl VolumeRefs {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<String>>> {
-        self.by_volume.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_volume.lock()
     }
 
     /// Adds a reference.

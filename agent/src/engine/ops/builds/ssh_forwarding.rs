@@ -1,8 +1,9 @@
 //! Carries the requests of build steps to the client's SSH agents over the `Build` stream.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use shoal_image::build::SshRequest;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::{BuildProgress, SshAgentData};
@@ -32,6 +33,6 @@ impl PendingRequests {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use shoal_image::{CommitOptions, Reference};
 use shoal_proto::v1::CommitContainerRequest;
 use shoal_runtime::{Runtime, mount_points};
@@ -20,7 +21,7 @@ pub(super) struct CommitLocks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>
 
 impl CommitLocks {
     pub(super) fn for_task(&self, task: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, lock| lock.strong_count() > 0);
         let lock = all.get(task).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(task.to_owned(), Arc::downgrade(&lock));

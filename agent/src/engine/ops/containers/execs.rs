@@ -4,8 +4,9 @@
 use crate::engine::ops::OpError;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shoal_runtime::ExecProcess;
 
 #[derive(Clone, Default)]
@@ -28,12 +29,12 @@ impl Execs {
     pub(super) fn add(&self, container: &str, process: ExecProcess) -> ExecRegistration {
         let number = process.pid();
         let running = RunningExec { container: container.to_owned(), process };
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).insert(number, running);
+        self.running.lock().insert(number, running);
         ExecRegistration { execs: self.clone(), number }
     }
 
     pub(super) fn signal(&self, container: &str, number: u32, signal: i32) -> Result<(), OpError> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.lock();
         match running.get(&number) {
             Some(exec) if exec.container == container => {
                 exec.process.signal(signal).map_err(|error| {
@@ -47,7 +48,7 @@ impl Execs {
 
 impl Drop for ExecRegistration {
     fn drop(&mut self) {
-        let mut running = self.execs.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.execs.running.lock();
         running.remove(&self.number);
     }
 }

@@ -1,9 +1,10 @@
 //! The bounded in-memory table of exec instances.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_proto::v1::{CreateExecRequest, TerminalSize};
 use tokio::sync::watch;
@@ -34,7 +35,7 @@ pub(super) struct ExecInstance {
 
 impl ExecInstance {
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Marks the instance as running. Fails if it has been started before.
@@ -61,7 +62,7 @@ pub(crate) struct ExecInstances(Mutex<VecDeque<Arc<ExecInstance>>>);
 
 impl ExecInstances {
     pub(super) fn insert(&self, id: String, config: CreateExecRequest) {
-        let mut instances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut instances = self.0.lock();
         let mut idle_bytes = 0;
         instances.retain(|instance| {
             instance.idle_time().is_none_or(|idle| {
@@ -80,7 +81,7 @@ impl ExecInstances {
     }
 
     pub(super) fn get(&self, id: &str) -> Result<Arc<ExecInstance>, OpError> {
-        let instances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let instances = self.0.lock();
         let found = instances.iter().find(|instance| instance.id == id);
         let found = found.filter(|found| found.idle_time().is_none_or(|idle| idle < IDLE_TIMEOUT));
         found.cloned().ok_or_else(|| OpError::ExecNotFound(id.to_owned()))
