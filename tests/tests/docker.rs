@@ -82,7 +82,7 @@ fn run_cases(engines: &[Engine], cases: &[Case]) -> Vec<CaseResult> {
             });
         }
     });
-    results.into_inner().unwrap().into_values().collect()
+    results.into_inner().into_values().collect()
 }
 
 #[test]

@@ -68,6 +68,6 @@ fn run_seeds(simulate: fn(u64), seeds: u64) {
         }
     });
     println!("seeds {first} to {}", next.into_inner().min(last) - 1);
-    let failed = failed.into_inner().unwrap();
+    let failed = failed.into_inner();
     assert!(failed.is_empty(), "failing seeds: {failed:?}");
 }

@@ -198,9 +198,7 @@ impl Content {
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         // The lock holder may be blocked on a busy disk, so do not stall the async runtime.
-        let state =
-            self.state.try_lock().ok().map_or_else(|| run_blocking(|| self.state.lock()), Ok);
-        state
+        self.state.try_lock().unwrap_or_else(|| run_blocking(|| self.state.lock()))
     }
 
     pub(super) fn number(&self) -> u64 {

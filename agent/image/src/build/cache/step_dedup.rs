@@ -2,7 +2,7 @@
 //! result. Stages and concurrent builds often start with the same steps.
 
 use std::collections::BTreeMap;
-use std::sync::{self, Arc, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(in crate::build) type InflightStep = Mutex<Option<StepOutcome>>;
 
 /// The in-flight steps of all builds, keyed by operation and inputs.
 #[derive(Default)]
-pub(crate) struct InflightSteps(sync::Mutex<BTreeMap<Digest, Weak<InflightStep>>>);
+pub(crate) struct InflightSteps(parking_lot::Mutex<BTreeMap<Digest, Weak<InflightStep>>>);
 
 impl InflightSteps {
     fn entry(&self, step: &Digest) -> Arc<InflightStep> {
@@ -40,7 +40,7 @@ impl InflightSteps {
 /// after which the cache provides them.
 #[derive(Default)]
 pub(in crate::build) struct BuildInflightSteps(
-    sync::Mutex<BTreeMap<(Digest, bool), Arc<InflightStep>>>,
+    parking_lot::Mutex<BTreeMap<(Digest, bool), Arc<InflightStep>>>,
 );
 
 impl BuildInflightSteps {
