@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use clap::Args;
 use shoal_docker::{Value, object};
 use shoal_proto::ByteSize;
-use shoal_proto::api::json;
 use shoal_proto::v1::{
     ContainerStatus, ContainerSummary, GenericResource, GetInfoRequest, GetInfoResponse,
     ListContainersRequest, ListImagesRequest,
@@ -50,7 +49,7 @@ pub(super) async fn version(
             "KernelVersion": info.description.clone().unwrap_or_default().kernel_version,
         },
     };
-    args.output_format.print_one(&Inspected { shown, api: json::value(&info) })?;
+    args.output_format.print_one(&Inspected::new(shown, &info))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -118,7 +117,7 @@ pub(super) async fn info(
     let shown = docker_info(&info, &containers, images.len());
     match output_format.is_default() {
         true => output::lines(&render(&shown, &info))?,
-        false => output_format.print_one(&Inspected { shown, api: json::value(&info) })?,
+        false => output_format.print_one(&Inspected::new(shown, &info))?,
     }
     Ok(ExitCode::SUCCESS)
 }

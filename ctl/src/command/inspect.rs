@@ -6,6 +6,7 @@ mod find;
 use std::process::ExitCode;
 
 use clap::Args;
+use prost::{Message, Name};
 use serde::Serialize;
 use serde_json::Value as Json;
 use serde_json::ser::{PrettyFormatter, Serializer};
@@ -113,12 +114,20 @@ impl InspectFormat {
 }
 
 /// An inspected object in both output representations.
-#[derive(Debug)]
 pub(crate) struct Inspected {
     /// Docker-compatible representation.
     pub(crate) shown: Value,
-    /// gRPC API representation.
-    pub(crate) api: Json,
+    /// Produces the gRPC API representation. It is lazy because loading the API's descriptors
+    /// takes longer than the rest of the command.
+    api: Box<dyn Fn() -> Json + Send + Sync>,
+}
+
+impl Inspected {
+    /// Pairs an API message with its Docker-compatible representation.
+    pub(crate) fn new<M: Message + Name + Clone + 'static>(shown: Value, message: &M) -> Self {
+        let message = message.clone();
+        Self { shown, api: Box::new(move || output::api(&message)) }
+    }
 }
 
 impl FormatArgs {
@@ -146,7 +155,7 @@ impl FormatArgs {
             None => print_pretty(&shown()),
             Some(InspectFormat::Json) => output::raw_line(shown()),
             Some(InspectFormat::Api) => {
-                print_pretty(&found.into_iter().map(|one| one.api).collect())
+                print_pretty(&found.into_iter().map(|one| (one.api)()).collect())
             }
             Some(InspectFormat::Template(template)) => lines(template, &found),
         }
@@ -156,7 +165,7 @@ impl FormatArgs {
     pub(crate) fn print_one(&self, one: &Inspected) -> anyhow::Result<()> {
         match &self.format {
             Some(InspectFormat::Template(template)) => print_template(template, one),
-            Some(InspectFormat::Api) => print_pretty(&one.api),
+            Some(InspectFormat::Api) => print_pretty(&(one.api)()),
             _ => output::raw_line(one.shown.to_json_text()),
         }
     }
@@ -194,7 +203,7 @@ mod tests {
 
     #[test]
     fn template_applies_only_to_matching_object() {
-        let container = Inspected { shown: object! { "Id": "a" }, api: Json::Null };
+        let container = Inspected { shown: object! { "Id": "a" }, api: Box::new(|| Json::Null) };
         let output_format =
             |text: &str| FormatArgs { format: Some(InspectFormat::parse(text).unwrap()) };
         assert!(

@@ -1,8 +1,7 @@
 //! Looks up objects of any type by name.
 
 use clap::ValueEnum;
-use prost::{Message, Name};
-use shoal_docker::{Value, inspect_json};
+use shoal_docker::inspect_json;
 use shoal_proto::v1::{
     GetConfigRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest, InspectContainerRequest,
     InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary, Task, VolumeRequest,
@@ -12,7 +11,6 @@ use tonic::{Code, Status};
 use super::{FormatArgs, Inspected};
 use crate::client::Client;
 use crate::command::node;
-use crate::ui::output;
 
 /// The type of object to inspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -79,10 +77,6 @@ async fn container_or_task(
     }
 }
 
-fn found<M: Message + Name>(shown: Value, message: &M) -> Inspected {
-    Inspected { shown, api: output::api(message) }
-}
-
 /// Looks up an object of the given type.
 ///
 /// # Errors
@@ -100,37 +94,37 @@ pub(super) async fn by_kind(
         Kind::Container => {
             let request = InspectContainerRequest { container: name, sizes };
             let container = client.containers.inspect_container(request).await?.into_inner();
-            found(inspect_json::container(&container), &container)
+            Inspected::new(inspect_json::container(&container), &container)
         }
         Kind::Image => {
             let request = InspectImageRequest { image: name };
             let image = client.images.inspect_image(request).await?.into_inner();
-            found(inspect_json::image(&image), &image)
+            Inspected::new(inspect_json::image(&image), &image)
         }
         Kind::Network => {
             let network = client.inspect_network(&name).await?;
-            found(inspect_json::network(&network), &network)
+            Inspected::new(inspect_json::network(&network), &network)
         }
         Kind::Volume => {
             let volume = client.volumes.inspect_volume(VolumeRequest { name }).await?.into_inner();
-            found(inspect_json::volume(&volume), &volume)
+            Inspected::new(inspect_json::volume(&volume), &volume)
         }
         Kind::Service => {
             let response = client.control.get_service(GetServiceRequest { service: name }).await?;
             let service = response.into_inner().service.ok_or_else(not_found)?;
-            found(inspect_json::service(&service), &service)
+            Inspected::new(inspect_json::service(&service), &service)
         }
         Kind::Task => {
             let tasks = client.list(ListTasksRequest::default()).await?;
             let is_match = |task: &Task| task.id.starts_with(&name);
             let task = tasks.into_iter().find(is_match).ok_or_else(not_found)?;
-            found(inspect_json::task(&task), &task)
+            Inspected::new(inspect_json::task(&task), &task)
         }
         Kind::Node => {
             let node = node::resolve_self(client, name).await?;
             let response = client.control.get_node(GetNodeRequest { node }).await?;
             let node = response.into_inner().node.ok_or_else(not_found)?;
-            found(inspect_json::node(&node), &node)
+            Inspected::new(inspect_json::node(&node), &node)
         }
         Kind::Secret => payload(client, PayloadKind::Secret, name).await?,
         Kind::Config => payload(client, PayloadKind::Config, name).await?,
@@ -143,7 +137,10 @@ async fn payload(
     name: String,
 ) -> Result<Inspected, Status> {
     let summary = summary(client, kind, name).await?;
-    Ok(found(inspect_json::payload(&summary.payload.clone().unwrap_or_default()), &summary))
+    Ok(Inspected::new(
+        inspect_json::payload(&summary.payload.clone().unwrap_or_default()),
+        &summary,
+    ))
 }
 
 /// Fetches the summary of a secret or config, including a config's data.
