@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::SystemTime;
 
 use parking_lot::Mutex;
-use serde_json::Value;
 
+use crate::api_client::running_tasks;
 use crate::disk::Disk;
 use crate::private_files::PrivateFiles;
-use crate::{Host, Relay, binary, busybox_root, hello_tar, test_artifact, until};
+use crate::{Host, Relay, binary, busybox_root, hello_tar, teardown, test_artifact, until};
 
 /// Maps each image name to the socket of an agent that has imported the image.
 static IMPORTED: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
@@ -36,7 +37,8 @@ impl Output {
     }
 }
 
-/// An agent under test. Dropping it kills its containers and removes its directories.
+/// An agent under test. Dropping it kills its containers and removes its directories, and fails the
+/// test if the agent has logged an error.
 pub struct Agent {
     pub host: Host,
     dir: tempfile::TempDir,
@@ -53,6 +55,8 @@ pub struct Agent {
     environment: Vec<(String, String)>,
     /// Binary to execute on the next start.
     program: PathBuf,
+    /// See [`Self::allow_error`].
+    allowed_errors: Mutex<Vec<&'static str>>,
 }
 
 impl Agent {
@@ -86,6 +90,7 @@ impl Agent {
             flags,
             environment,
             program,
+            allowed_errors: Mutex::default(),
         }
     }
 
@@ -192,6 +197,7 @@ impl Agent {
     pub fn restart(&mut self) {
         let is_founder = !self.log_path().exists() && !self.flags.iter().any(|one| one == "--join");
         self.spawn();
+        self.wait_until_listening();
         until(
             "the agent is ready",
             || self.ctl(&["node", "ls"]),
@@ -206,7 +212,17 @@ impl Agent {
     /// API.
     pub fn restart_worker(&mut self) {
         self.spawn();
+        self.wait_until_responding();
+    }
+
+    pub(crate) fn wait_until_responding(&self) {
+        self.wait_until_listening();
         until("the worker responds", || self.ctl(&["ps"]), |output| output.code == 0);
+    }
+
+    /// Waits for the API socket, which is cheaper to poll than a `ctl` command.
+    fn wait_until_listening(&self) {
+        until("the agent listens", || UnixStream::connect(self.socket()), Result::is_ok).unwrap();
     }
 
     /// Starts the agent with its existing directories, without waiting.
@@ -360,20 +376,12 @@ impl Agent {
     /// Returns the ID, PID and name of each running task in a stack.
     #[must_use]
     pub fn running(&self, stack: &str) -> Vec<(String, u64, String)> {
-        let output = self.ctl(&["stack", "ps", stack, "--format", "api"]);
-        let tasks: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
-        let mut running: Vec<(String, u64, String)> = tasks
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|task| task["status"]["state"] == "TASK_STATE_RUNNING")
-            .map(|task| {
-                let text = |value: &Value| value.as_str().unwrap_or("1").to_owned();
-                let name = format!("{}.{}", text(&task["serviceName"]), text(&task["slot"]));
-                let pid = task["status"]["pid"].as_u64().unwrap_or(0);
-                (text(&task["id"]), pid, name)
-            })
-            .collect();
+        let describe = |task: shoal_proto::v1::Task| {
+            // The tasks of a global service have no slot.
+            let name = format!("{}.{}", task.service_name, task.slot.max(1));
+            (task.id, task.status.unwrap_or_default().pid.into(), name)
+        };
+        let mut running: Vec<_> = running_tasks(self, stack).into_iter().map(describe).collect();
         running.sort();
         running
     }
@@ -403,7 +411,7 @@ impl Agent {
         self.kill("-9");
         self.kill_containers();
         self.remove_tunnel();
-        self.unmount_payloads();
+        teardown::unmount_below(&self.dir().join("run"));
         fs::remove_dir_all(self.dir().join("run")).unwrap();
         self.host = Host::new();
     }
@@ -422,14 +430,6 @@ impl Agent {
         self.halt();
     }
 
-    /// Unmounts the secrets tmpfs if a killed agent left it behind.
-    fn unmount_payloads(&self) {
-        let payloads = self.dir().join("run/payloads");
-        if payloads.exists() {
-            let _ = Command::new("umount").arg("-l").arg(payloads).output();
-        }
-    }
-
     /// Returns the agent's parent cgroup in every hierarchy. The name is derived from the data
     /// directory (`Config::instance`), so it is unique to this agent.
     #[must_use]
@@ -445,13 +445,27 @@ impl Agent {
     /// Kills the shims and proxies, which would otherwise outlive the agent.
     fn kill_containers(&self) {
         let agent_dir = self.dir().to_string_lossy().into_owned();
-        for name in ["shoal-shim", "shoal-proxy", "shoal-ingress"] {
-            for pid in processes(name, &agent_dir) {
-                // The process may already have exited.
-                let _ = Command::new("kill").args(["-9", &pid.to_string()]).output();
-            }
-            until("all processes have exited", || processes(name, &agent_dir), Vec::is_empty);
-        }
+        let kill_all = || {
+            let found = processes("shoal-", &agent_dir);
+            found.iter().copied().for_each(teardown::kill);
+            found
+        };
+        until("all processes have exited", kill_all, Vec::is_empty);
+    }
+
+    /// Permits errors that contain `text` in the agent's log. Any other error fails the test.
+    pub fn allow_error(&self, text: &'static str) {
+        self.allowed_errors.lock().push(text);
+    }
+
+    fn unexpected_errors(&self) -> Vec<String> {
+        let allowed = self.allowed_errors.lock();
+        let is_error = |line: &&str| {
+            line.split_whitespace().take(2).any(|word| word == "ERROR")
+                || line.contains(" panicked at ")
+        };
+        let is_unexpected = |line: &&str| !allowed.iter().any(|text| line.contains(text));
+        self.log().lines().filter(is_error).filter(is_unexpected).map(str::to_owned).collect()
     }
 }
 
@@ -469,42 +483,24 @@ fn processes(name: &str, dir: &str) -> Vec<u32> {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        self.kill("-9");
+        let errors = self.unexpected_errors();
+        if std::thread::panicking() || !errors.is_empty() {
             eprintln!("the agent's log:\n{}", self.log());
         }
-        // Let the agent remove the containers first, so that it also removes their cgroups.
-        for container in self.ctl(&["ps", "-aq", "--no-trunc"]).stdout.lines() {
-            let _ = self.ctl(&["rm", "-f", container]);
-        }
-        // A cluster that is being torn down has no quorum, so each call would run into its timeout.
-        if !self.host.is_on_switch() {
-            for stack in self.ctl(&["--stale", "stack", "ls", "-q"]).stdout.lines() {
-                let _ = self.ctl(&["stack", "rm", stack]);
-            }
-            for service in self.ctl(&["--stale", "service", "ls", "-q"]).stdout.lines() {
-                let _ = self.ctl(&["service", "rm", "--detach", service]);
-            }
-        }
-        // SIGINT skips the restart announcement, but an agent that is still starting may ignore it.
-        if let Some(process) = &self.process {
-            let _ = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
-        }
-        self.kill("-TERM");
+        // A shim cannot exit while its container is paused.
+        self.cgroups().iter().for_each(|group| teardown::kill_cgroup(group));
         self.kill_containers();
         self.remove_tunnel();
-        self.unmount_payloads();
-        for group in self.cgroups() {
-            for entry in fs::read_dir(&group).into_iter().flatten().flatten() {
-                // Control files are removed along with their cgroup directory.
-                let _ = fs::remove_dir(entry.path());
-            }
-            let _ = fs::remove_dir(group);
-        }
+        self.cgroups().iter().for_each(|group| teardown::remove_cgroup(group));
         self.private_files = None;
+        teardown::unmount_below(&self.dir().join("run"));
+        teardown::unmount_below(&self.dir().join("data"));
         self.disk = None;
         if let Some(data) = &self.tmpfs_mount {
-            let _ = Command::new("umount").args(["-l", data]).status();
+            teardown::unmount(data.as_ref());
         }
+        assert!(std::thread::panicking() || errors.is_empty(), "the agent logged {errors:#?}");
     }
 }
 

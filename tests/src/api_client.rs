@@ -1,11 +1,12 @@
 //! Helpers for tests and benchmarks that call the gRPC API directly.
 
 use std::collections::BTreeMap;
+use std::thread;
 
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{self, WatchRequest, WatchResponse};
-use shoal_rpc::client::{Client, ReadConsistency};
+use shoal_rpc::client::{Client, PagedRequest, ReadConsistency};
 use tonic::{Status, Streaming};
 
 use crate::Agent;
@@ -14,6 +15,30 @@ use crate::Agent;
 pub async fn connect(agent: &Agent) -> Client {
     let host = format!("unix://{}", agent.socket().display());
     shoal_rpc::client::connect(&host, ReadConsistency { stale: false }).await.unwrap()
+}
+
+/// Lists objects, or returns nothing if the request fails. Much cheaper than `ctl` for polling.
+pub fn list<R: PagedRequest<Item: Send>>(agent: &Agent, request: R) -> Vec<R::Item> {
+    let host = format!("unix://{}", agent.socket().display());
+    let list = async {
+        let client = shoal_rpc::client::connect(&host, ReadConsistency { stale: false }).await;
+        client.ok()?.list(request).await.ok()
+    };
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // The caller may be running in a runtime already.
+    let found = thread::scope(|scope| scope.spawn(|| runtime().block_on(list)).join().unwrap());
+    found.unwrap_or_default()
+}
+
+/// Returns the tasks of `stack` that are running, or nothing if the request fails.
+pub(crate) fn running_tasks(agent: &Agent, stack: &str) -> Vec<v1::Task> {
+    let request = v1::ListTasksRequest {
+        stack: stack.to_owned(),
+        states: vec![v1::TaskState::Running.into()],
+        omit_specs: true,
+        ..Default::default()
+    };
+    list(agent, request)
 }
 
 /// Creates a service whose tasks stay pending. Each has about `spec_bytes` of environment.

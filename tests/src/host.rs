@@ -1,6 +1,7 @@
 //! Simulated hosts: network namespaces connected by a veth pair to a namespace that acts as the
 //! external network.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,6 +13,8 @@ const ADDRESS: &str = "192.0.2.1";
 const OUTSIDE: &str = "192.0.2.2";
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
+/// Number of switches that exist in this process.
+static SWITCHES: AtomicU32 = AtomicU32::new(0);
 
 /// A simulated host. Dropping it deletes its network namespace.
 pub struct Host {
@@ -32,6 +35,22 @@ fn must(program: &str, args: &[&str]) {
     assert!(output.status.success(), "{program} {args:?}: {error}");
 }
 
+/// Runs several `ip` commands in one process, in the given network namespace if there is one.
+fn ip_batch(namespace: Option<&str>, commands: &[&str]) {
+    let mut ip = Command::new("ip");
+    ip.args(namespace.into_iter().flat_map(|name| ["-n", name])).args(["-batch", "-"]);
+    let mut ip = ip.stdin(Stdio::piped()).spawn().unwrap();
+    writeln!(ip.stdin.take().unwrap(), "{}", commands.join("\n")).unwrap();
+    assert!(ip.wait().unwrap().success(), "ip {commands:?}");
+}
+
+/// Brings up a host's interfaces, with `address` on `up0` and a default route.
+fn configure_host(namespace: &str, address: &str) {
+    let address = format!("address add {address}/24 dev up0");
+    let route = format!("route add default via {OUTSIDE}");
+    ip_batch(Some(namespace), &["link set lo up", &address, "link set up0 up", &route]);
+}
+
 impl Host {
     #[must_use]
     pub fn new() -> Self {
@@ -39,19 +58,11 @@ impl Host {
         let name = format!("shoal-{}-{number}", std::process::id());
         let outside = format!("{name}-out");
         let host = Self { name, outside: Some(outside.clone()), address: ADDRESS.to_owned() };
-        let inside = host.name.clone();
-        for name in [&inside, &outside] {
-            must("ip", &["netns", "add", name]);
-            must("ip", &["-n", name, "link", "set", "lo", "up"]);
-        }
-        let link = ["link", "add", "up0", "type", "veth", "peer", "name", "up0", "netns", &outside];
-        must("ip", &[&["-n", &inside][..], &link].concat());
-        for (name, address) in [(&inside, ADDRESS), (&outside, OUTSIDE)] {
-            let address = format!("{address}/24");
-            must("ip", &["-n", name, "address", "add", &address, "dev", "up0"]);
-            must("ip", &["-n", name, "link", "set", "up0", "up"]);
-        }
-        must("ip", &["-n", &inside, "route", "add", "default", "via", OUTSIDE]);
+        ip_batch(None, &[&format!("netns add {}", host.name), &format!("netns add {outside}")]);
+        let link = format!("link add up0 type veth peer name up0 netns {}", host.name);
+        let address = format!("address add {OUTSIDE}/24 dev up0");
+        ip_batch(Some(&outside), &["link set lo up", &link, &address, "link set up0 up"]);
+        configure_host(&host.name, ADDRESS);
         host
     }
 
@@ -65,10 +76,6 @@ impl Host {
     #[must_use]
     pub fn namespace(&self) -> PathBuf {
         format!("/run/netns/{}", self.name).into()
-    }
-
-    pub(crate) fn is_on_switch(&self) -> bool {
-        self.outside.is_none()
     }
 
     /// Sends gratuitous ARP for the host's address, as a booting host does.
@@ -209,12 +216,15 @@ impl Switch {
     pub fn new() -> Self {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let switch = Self { name: format!("shoal-{}-sw{number}", std::process::id()) };
+        SWITCHES.fetch_add(1, Ordering::Relaxed);
         must("ip", &["netns", "add", &switch.name]);
-        must("ip", &["-n", &switch.name, "link", "add", "br0", "type", "bridge"]);
-        let address = format!("{OUTSIDE}/24");
-        must("ip", &["-n", &switch.name, "address", "add", &address, "dev", "br0"]);
-        must("ip", &["-n", &switch.name, "link", "set", "br0", "up"]);
+        let address = format!("address add {OUTSIDE}/24 dev br0");
+        ip_batch(Some(&switch.name), &["link add br0 type bridge", &address, "link set br0 up"]);
         switch
+    }
+
+    pub(crate) fn any_exists() -> bool {
+        SWITCHES.load(Ordering::Relaxed) > 0
     }
 
     /// Creates a host on this switch with the address 192.0.2.(10 + number).
@@ -223,17 +233,11 @@ impl Switch {
         let name = format!("{}-{number}", self.name);
         let address = format!("192.0.2.{}", 10 + number);
         must("ip", &["netns", "add", &name]);
-        must("ip", &["-n", &name, "link", "set", "lo", "up"]);
-        let port = Self::port(number);
-        let pair =
-            ["link", "add", "up0", "type", "veth", "peer", "name", &port, "netns", &self.name];
-        must("ip", &[&["-n", &name][..], &pair].concat());
-        must("ip", &["-n", &self.name, "link", "set", &port, "master", "br0", "up"]);
-        let with_prefix = format!("{address}/24");
-        must("ip", &["-n", &name, "address", "add", &with_prefix, "dev", "up0"]);
-        must("ip", &["-n", &name, "link", "set", "up0", "up"]);
-        must("ip", &["-n", &name, "route", "add", "default", "via", OUTSIDE]);
         let host = Host { name, outside: None, address };
+        let port = Self::port(number);
+        let pair = format!("link add {port} type veth peer name up0 netns {}", host.name);
+        ip_batch(Some(&self.name), &[&pair, &format!("link set {port} master br0 up")]);
+        configure_host(&host.name, &host.address);
         // Use loose reverse path filtering, as Ubuntu does.
         let _ = host.run("sysctl", &["-qw", "net.ipv4.conf.all.rp_filter=2"]);
         host
@@ -296,6 +300,7 @@ impl Default for Switch {
 
 impl Drop for Switch {
     fn drop(&mut self) {
+        SWITCHES.fetch_sub(1, Ordering::Relaxed);
         run("ip", &["netns", "delete", &self.name]);
     }
 }

@@ -29,6 +29,7 @@ mod registry;
 pub mod sim;
 mod socket_relay;
 mod sshd;
+mod teardown;
 pub mod traffic_generator;
 mod tunnel;
 mod wait;
@@ -48,6 +49,7 @@ pub use receivers::{HttpReceiver, HttpRequest, Rsyslog};
 pub use registry::Registry;
 pub use socket_relay::Relay;
 pub use sshd::Sshd;
+pub use teardown::remove_cgroup;
 pub use wait::{timeout_multiplier, until};
 
 use std::path::PathBuf;

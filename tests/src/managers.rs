@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use shoal_proto::v1::{ListNodesRequest, ManagerState, Node, NodeCondition, NodeState, TaskState};
 
+use crate::api_client::{list, running_tasks};
 use crate::{Agent, Switch, until};
 
 /// A cluster of managers `m1`, `m2`, … and workers `w1`, `w2`, …. Manager N is host N on the
@@ -55,21 +57,22 @@ impl TestCluster {
         first.restart();
         first.import_busybox();
         let mut cluster = Self { switch, managers: vec![first], workers: Vec::new() };
+        // Raft adds one member at a time, but workers can join together.
         for number in 2..=managers {
             let mut agent = cluster.joining(number, &format!("m{number}"), "manager", flags);
             prepare(&mut agent);
             agent.restart_worker();
-            agent.import_busybox();
             cluster.managers.push(agent);
         }
         for number in 1..=workers {
             let name = format!("w{number}");
             let mut agent = cluster.joining(managers + number, &name, "worker", flags);
             prepare(&mut agent);
-            agent.restart_worker();
-            agent.import_busybox();
+            agent.spawn_again();
             cluster.workers.push(agent);
         }
+        cluster.workers.iter().for_each(Agent::wait_until_responding);
+        cluster.agents()[1..].iter().for_each(|agent| agent.import_busybox());
         cluster.wait_until_healthy();
         let inspect = || cluster.managers[0].ctl(&["cluster", "inspect"]).stdout;
         until("no WireGuard handshake is outstanding", inspect, |shown| {
@@ -115,28 +118,22 @@ impl TestCluster {
     /// Lists the nodes as seen by `via`. Returns an empty map if the request fails.
     #[must_use]
     pub fn nodes(&self, via: &Agent) -> BTreeMap<String, ListedNode> {
-        let text = via.ctl(&["node", "ls", "--format", "api"]).stdout;
-        let nodes: Value = serde_json::from_str(&text).unwrap_or_default();
-        let text = |value: &Value| {
-            let text = value.as_str().unwrap_or_default();
-            text.rsplit('_').next().unwrap_or_default().to_owned()
+        let last_word = |name: &str| name.rsplit('_').next().unwrap().to_owned();
+        let listed = |node: Node| {
+            let manager = match node.manager() {
+                ManagerState::None => String::new(),
+                state => last_word(state.as_str_name()),
+            };
+            let status = node.status.unwrap_or_default();
+            let condition = status.unschedulable_reason.as_ref().map(|reason| reason.condition());
+            let state = match (condition, status.state()) {
+                (Some(NodeCondition::Restarting), _) => "RESTARTING".to_owned(),
+                (_, NodeState::Unknown) => String::new(),
+                (_, state) => last_word(state.as_str_name()),
+            };
+            (node.spec.unwrap_or_default().name, ListedNode { state, manager })
         };
-        nodes
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|node| {
-                let name = node["spec"]["name"].as_str().unwrap_or_default().to_owned();
-                let listed = ListedNode {
-                    state: match text(&node["status"]["unschedulableReason"]["condition"]) {
-                        condition if condition == "RESTARTING" => condition,
-                        _ => text(&node["status"]["state"]),
-                    },
-                    manager: text(&node["manager"]),
-                };
-                (name, listed)
-            })
-            .collect()
+        list(via, ListNodesRequest::default()).into_iter().map(listed).collect()
     }
 
     /// Returns the zero-based index of the leader as seen by `via`.
@@ -160,25 +157,15 @@ impl TestCluster {
     /// Counts the running tasks of the `app` stack per node name, as seen by `via`.
     #[must_use]
     pub fn tasks_per_node(&self, via: &Agent) -> BTreeMap<String, usize> {
-        let json = |args: &[&str]| -> Value {
-            serde_json::from_str(&via.ctl(args).stdout).unwrap_or_default()
-        };
-        let nodes = json(&["node", "ls", "--format", "api"]);
-        let nodes: BTreeMap<String, String> = nodes
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|node| (node["id"].to_string(), node["spec"]["name"].as_str().unwrap().to_owned()))
-            .collect();
+        let nodes = list(via, ListNodesRequest::default()).into_iter();
+        let names: BTreeMap<String, String> =
+            nodes.map(|node| (node.id, node.spec.unwrap_or_default().name)).collect();
         let mut counts = BTreeMap::new();
-        for task in
-            json(&["stack", "ps", "app", "--format", "api"]).as_array().into_iter().flatten()
-        {
-            let is_live = task["status"]["state"] == "TASK_STATE_RUNNING"
-                && task["desiredState"] == "TASK_STATE_RUNNING";
-            if is_live {
-                let node = nodes.get(&task["nodeId"].to_string()).cloned().unwrap_or_default();
-                *counts.entry(node).or_default() += 1;
+        for task in running_tasks(via, "app") {
+            if task.desired_state() == TaskState::Running {
+                *counts
+                    .entry(names.get(&task.node_id).cloned().unwrap_or_default())
+                    .or_default() += 1;
             }
         }
         counts

@@ -4,9 +4,13 @@ use std::fmt::Debug;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long [`until`] polls. One wait may span an election, the new leader's grace period and a
-/// restart backoff.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::Switch;
+
+/// How long [`until`] polls in a test with a single node.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long [`until`] polls in a test with several nodes, where one wait may span an election, the
+/// new leader's grace period and a restart backoff.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the timeout multiplier for slow machines, from `SHOAL_TEST_TIMEOUT_FACTOR` (default 1).
 #[must_use]
@@ -18,7 +22,9 @@ pub fn timeout_multiplier() -> u32 {
 /// Polls `probe` until its result satisfies `done`, and returns that result. Panics with the last
 /// state on timeout.
 pub fn until<T: Debug>(what: &str, probe: impl Fn() -> T, done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + TIMEOUT * timeout_multiplier();
+    let timeout = if Switch::any_exists() { CLUSTER_TIMEOUT } else { TIMEOUT };
+    let first = Instant::now();
+    let deadline = first + timeout * timeout_multiplier();
     loop {
         let start = Instant::now();
         let state = probe();
@@ -28,6 +34,7 @@ pub fn until<T: Debug>(what: &str, probe: impl Fn() -> T, done: impl Fn(&T) -> b
         assert!(Instant::now() < deadline, "timed out waiting for: {what}; last state: {state:#?}");
         // Back off, because most probes spawn a process that competes for CPU with the system under
         // test.
-        sleep((start.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(250)));
+        let pause = (start.elapsed() * 2).max(first.elapsed() / 5);
+        sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(300)));
     }
 }

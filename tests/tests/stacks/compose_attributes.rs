@@ -84,9 +84,9 @@ struct ParentCgroup(String);
 impl Drop for ParentCgroup {
     fn drop(&mut self) {
         for root in fs::read_dir("/sys/fs/cgroup").unwrap().flatten() {
-            let _ = fs::remove_dir(root.path().join(&self.0));
+            shoal_tests::remove_cgroup(&root.path().join(&self.0));
         }
-        let _ = fs::remove_dir(Path::new("/sys/fs/cgroup").join(&self.0));
+        shoal_tests::remove_cgroup(&Path::new("/sys/fs/cgroup").join(&self.0));
     }
 }
 
