@@ -79,7 +79,7 @@ impl Agent {
     pub fn on(host: Host, flags: &[&str]) -> Self {
         let dir = tempfile::Builder::new().prefix("shoal-test-").tempdir().unwrap();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-        let (environment, program) = (Vec::new(), binary("agent"));
+        let (environment, program) = (Vec::new(), stripped_agent());
         Self {
             host,
             dir,
@@ -467,6 +467,30 @@ impl Agent {
         let is_unexpected = |line: &&str| !allowed.iter().any(|text| line.contains(text));
         self.log().lines().filter(is_error).filter(is_unexpected).map(str::to_owned).collect()
     }
+}
+
+/// Returns the agent without its symbols, which are a third of what it copies at each start. Set
+/// `SHOAL_PROFILE=debug` to keep them.
+fn stripped_agent() -> PathBuf {
+    let original = binary("agent");
+    if std::env::var_os("SHOAL_PROFILE").is_some() {
+        return original;
+    }
+    let dir = original.with_file_name("stripped");
+    fs::create_dir_all(&dir).unwrap();
+    // Tests run in separate processes, and an agent takes a new file for an upgrade.
+    let lock = File::open(&dir).unwrap();
+    lock.lock().unwrap();
+    let (stripped, partial) = (dir.join("agent"), dir.join("partial"));
+    let modified = |path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    if modified(&stripped) != modified(&original) {
+        let mut strip = Command::new("strip");
+        let output = Output::of(strip.arg("-o").args([&partial, &original]));
+        assert_eq!(output.code, 0, "{output:?}");
+        File::open(&partial).unwrap().set_modified(modified(&original).unwrap()).unwrap();
+        fs::rename(partial, &stripped).unwrap();
+    }
+    stripped
 }
 
 /// Returns the PIDs of processes called `name` whose command line contains `dir`.
