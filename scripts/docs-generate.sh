@@ -11,6 +11,6 @@ scripts/docs-api.py "$@"
 bless=1
 [ "${1:-}" != --check ] || bless=0
 # --workspace selects the same features as `make test`, so the two share one build.
-cargo build --workspace --bins --test schema
+cargo build --workspace --bin agent --bin ctl --test compose
 scripts/docs-cli.py "$@"
-SHOAL_BLESS=$bless cargo test -q --workspace --test schema
+SHOAL_BLESS=$bless cargo test -q --workspace --test compose schema::

@@ -55,7 +55,7 @@ triple=$(host_triple | tr 'a-z-' 'A-Z_')
 export SHOAL_REQUIRE_PRIVILEGED=1 SHOAL_SWAPS=${SHOAL_SWAPS:-10000}
 [ "$(id -u)" = 0 ] ||
     export "CARGO_TARGET_${triple}_RUNNER=sudo --preserve-env=SHOAL_REQUIRE_PRIVILEGED,SHOAL_WEAKENED,SHOAL_SWAPS"
-SHOAL_WEAKENED=$attacks cargo test -p shoal-tests --test isolation -- --nocapture
+SHOAL_WEAKENED=$attacks cargo test --workspace --test agents -- --nocapture --skip ::isolation:: isolation::
 [ "$attacks" = all ] || exit 0
 
 say "running the attacks on the real build: all must fail"
@@ -63,4 +63,4 @@ cd - >/dev/null
 cargo build -q -p shoal-agent -p shoal-ctl
 mkdir -p target/test-images
 cp "$tree"/target/test-images/* target/test-images/
-cargo test -p shoal-tests --test isolation -- --nocapture
+cargo test --workspace --test agents -- --nocapture --skip ::isolation:: isolation::

@@ -12,4 +12,4 @@ for crate in proto core manager tests; do
     optimised+=(--config "profile.dev.package.shoal-$crate.opt-level=1")
 done
 SHOAL_SEEDS="${SEEDS:-1000}" SHOAL_FIRST_SEED="${FIRST_SEED:-1}" SHOAL_SECONDS="${AT_MOST:-3600}" \
-    cargo test "${optimised[@]}" --workspace --test simulation -- --nocapture
+    cargo test "${optimised[@]}" --workspace --test agents -- --nocapture simulation::

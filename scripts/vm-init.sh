@@ -73,7 +73,8 @@ example() {
 
 isolation() {
     chmod 1777 /tmp
-    /tests/isolation --test-threads 1 "$@" || stop "the escape tests failed"
+    /tests/agents --test-threads 1 --exact $(/tests/agents --list "$@" | sed -n 's/^\(isolation::.*\): test$/\1/p') none ||
+        stop "the escape tests failed"
     [ $# != 0 ] || /tests/agents containers::kernel || stop "the tests of containers failed"
 }
 

@@ -145,7 +145,6 @@ pack_attacks() {
     need docker-registry docker-registry
     tests/attacker/build.sh "$root$PWD/target/test-images"
     mkdir -p "$root$PWD/tests" && install -D packaging/install.sh "$root$PWD/packaging/install.sh"
-    put "$(tests isolation)" /tests/isolation
     for program in docker-registry mount umount install setpriv unshare; do put "$(type -P "$program")" /usr/bin/; done
 }
 

@@ -4,7 +4,7 @@
 //! To prove that the attacks are effective, `make escapes` removes defenses with the patches in
 //! tests/weakened/ and requires every attack to succeed.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
+#![allow(clippy::print_stderr)]
 
 mod archives;
 mod confinement;

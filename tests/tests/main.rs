@@ -1,5 +1,5 @@
-//! End-to-end tests with real agents. They form one binary to save link time, so add each new file
-//! as a module here.
+//! End-to-end tests with real agents, and the simulation. They form one binary to save build time,
+//! so add each new file as a module here.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,6 +17,7 @@ mod docker_api;
 mod docker_scripts;
 mod image;
 mod ingress;
+mod isolation;
 mod managers;
 mod monitoring;
 mod network_volumes;
@@ -25,6 +26,7 @@ mod public_api;
 mod real_world_compose;
 mod resilience;
 mod services;
+mod simulation;
 mod single_node;
 mod soak;
 mod stacks;
@@ -44,12 +46,10 @@ fn client_on_a_host() {
 #[test]
 fn every_file_is_listed() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let manifest = std::fs::read_to_string(root.join("Cargo.toml")).unwrap();
     for entry in std::fs::read_dir(root.join("tests")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let is_module = include_str!("main.rs").contains(&format!("\nmod {name};\n"));
-        let is_program = manifest.contains(&format!("path = \"tests/{name}"));
-        assert!(is_module || is_program, "{name} is neither a module of main.rs nor in Cargo.toml");
+        assert!(is_module || name == "main", "{name} is not a module of main.rs");
     }
 }

@@ -2,20 +2,13 @@
 //! match the reference implementation's output or be listed in [`DIFFERENCES`] with a reason.
 
 // Test code: it reads fixture files, although the crate itself does no I/O.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
-
-#[path = "corpus/archive.rs"]
-mod archive;
-#[path = "corpus/vectors.rs"]
-mod vectors;
-
 use std::collections::BTreeMap;
 use std::io;
 
 use serde_json::Value;
 use shoal_compose::{Errors, LoadOptions, LoadedProject, SourceFile, dotenv, load};
 
-use archive::{Files, ROOT, files};
+use crate::archive::{Files, ROOT, files};
 
 /// Cases that intentionally differ from the reference, grouped by reason.
 const DIFFERENCES: &[(&str, &[&str])] = &[

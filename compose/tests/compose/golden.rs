@@ -3,8 +3,6 @@
 //! `SHOAL_BLESS=1` to regenerate the expected files.
 
 // Test code: it reads fixture files, although the crate itself does no I/O.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

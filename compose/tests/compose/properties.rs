@@ -1,8 +1,6 @@
 //! Property tests: every input either loads or produces diagnostics, and values are preserved as
 //! written.
 
-#![allow(clippy::unwrap_used)] // Test code.
-
 use std::collections::BTreeMap;
 
 use proptest::collection::vec;
@@ -104,27 +102,27 @@ const PROTOCOLS: &[&str] = &["tcp", "udp", "sctp"];
 
 /// Seed files that cover most compose features.
 const FILES: &[&str] = &[
-    include_str!("golden/anchors.yml"),
-    include_str!("golden/container.yml"),
-    include_str!("golden/depends_on.yml"),
-    include_str!("golden/deploy.yml"),
-    include_str!("golden/dns.yml"),
-    include_str!("golden/environment.yml"),
-    include_str!("golden/extra_hosts.yml"),
-    include_str!("golden/generic_resources.yml"),
-    include_str!("golden/healthcheck.yml"),
-    include_str!("golden/interpolation.yml"),
-    include_str!("golden/modes.yml"),
-    include_str!("golden/data_policies.yml"),
-    include_str!("golden/network_options.yml"),
-    include_str!("golden/networks.yml"),
-    include_str!("golden/networks_ipv6.yml"),
-    include_str!("golden/payloads.yml"),
-    include_str!("golden/placement.yml"),
-    include_str!("golden/ports.yml"),
-    include_str!("golden/schedules.yml"),
-    include_str!("golden/updates.yml"),
-    include_str!("golden/volumes.yml"),
+    include_str!("../golden/anchors.yml"),
+    include_str!("../golden/container.yml"),
+    include_str!("../golden/depends_on.yml"),
+    include_str!("../golden/deploy.yml"),
+    include_str!("../golden/dns.yml"),
+    include_str!("../golden/environment.yml"),
+    include_str!("../golden/extra_hosts.yml"),
+    include_str!("../golden/generic_resources.yml"),
+    include_str!("../golden/healthcheck.yml"),
+    include_str!("../golden/interpolation.yml"),
+    include_str!("../golden/modes.yml"),
+    include_str!("../golden/data_policies.yml"),
+    include_str!("../golden/network_options.yml"),
+    include_str!("../golden/networks.yml"),
+    include_str!("../golden/networks_ipv6.yml"),
+    include_str!("../golden/payloads.yml"),
+    include_str!("../golden/placement.yml"),
+    include_str!("../golden/ports.yml"),
+    include_str!("../golden/schedules.yml"),
+    include_str!("../golden/updates.yml"),
+    include_str!("../golden/volumes.yml"),
 ];
 
 /// A random edit that simulates a typo.

@@ -2,8 +2,6 @@
 //! file.
 
 // Test code.
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 

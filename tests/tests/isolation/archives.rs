@@ -10,7 +10,7 @@ use serde_json::json;
 use shoal_tests::{binary, test_artifact};
 use tar::{Builder, EntryType, Header};
 
-use crate::fixture::{Lab, UP};
+use super::fixture::{Lab, UP};
 
 /// An archive entry: type, name and link target.
 type Entry<'a> = (EntryType, &'a str, &'a str);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 #[path = "../../../agent/runtime/tests/containers/syscall_probes.rs"]
 mod syscall_probes;

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::{MountGuard, until};
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 #[test]
 fn image_labels_cannot_impersonate_service() {

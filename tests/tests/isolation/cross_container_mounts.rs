@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use serde_json::json;
 use shoal_tests::CdiFile;
 
-use crate::fixture::{Lab, replace_with_symlink};
+use super::fixture::{Lab, replace_with_symlink};
 
 #[test]
 fn mount_source_rejects_symlink_from_another_container() {

@@ -12,7 +12,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::until;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 /// UID and GID shared by a local user and the container's process.
 const LOCAL_USER_ID: u32 = 4242;

@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 use serde_json::json;
 use shoal_tests::MountGuard;
 
-use crate::fixture::{Lab, UP};
+use super::fixture::{Lab, UP};
 
 /// Descriptor numbers that a process may have open while entering a container.
 const DESCRIPTORS: std::ops::Range<u32> = 3..20;

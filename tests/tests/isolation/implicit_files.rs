@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 const TRUSTED_COMPOSE: &str = "services: {web: {image: '${IMAGE:-own}'}}";
 const ATTACKER_COMPOSE: &str = "services: {web: {image: chosen}}";

@@ -11,7 +11,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use serde_json::json;
 use shoal_tests::test_artifact;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 pub(crate) const NOBODY: u32 = 65534;
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 /// Tries to reach host files through a host process when the host's /proc is visible.
 #[test]

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::{Disk, MountGuard, until};
 
-use crate::fixture::{Lab, replace_with_symlink};
+use super::fixture::{Lab, replace_with_symlink};
 
 /// Host UID of root in a user-namespaced container that has bind mounts.
 const REMAPPED_ROOT: u32 = 1_342_177_280;

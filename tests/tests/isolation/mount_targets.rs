@@ -7,7 +7,7 @@ use std::thread;
 
 use serde_json::json;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 #[test]
 fn mounts_file_over_dangling_symlink() {

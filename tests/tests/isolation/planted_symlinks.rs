@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::{MountGuard, Output};
 
-use crate::fixture::{Lab, replace_with_symlink};
+use super::fixture::{Lab, replace_with_symlink};
 
 /// Returns the command's output unless the command rejected an escaping symlink.
 fn unless_symlink_rejected(done: Output) -> Option<String> {

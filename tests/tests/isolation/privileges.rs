@@ -6,7 +6,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use serde_json::json;
 use shoal_tests::test_artifact;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 #[test]
 fn container_has_only_granted_privileges() {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 /// Script that reports protected files that are accessible in any visible procfs. It writes no data
 /// and avoids /dev/null, which the attack may have replaced.

@@ -9,7 +9,7 @@ use std::thread;
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 /// Serves HTTP on the node's loopback interface until the process exits. `respond` maps a request
 /// head to a status and one header. Returns a channel of the received request heads.

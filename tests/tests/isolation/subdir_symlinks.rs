@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::{MountGuard, Output};
 
-use crate::fixture::Lab;
+use super::fixture::Lab;
 
 /// Returns `None` if the symlink was rejected. Panics if the command failed for an unrelated
 /// reason.

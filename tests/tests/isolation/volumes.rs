@@ -10,8 +10,8 @@ use std::process::Command;
 use serde_json::json;
 use shoal_tests::test_artifact;
 
-use crate::fixture::Lab;
-use crate::local_users::NOBODY;
+use super::fixture::Lab;
+use super::local_users::NOBODY;
 
 /// Number of image directories copied into the volume. Each is one chance to win the race.
 const DIR_COUNT: usize = 1000;

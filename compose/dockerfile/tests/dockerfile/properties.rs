@@ -1,8 +1,6 @@
 //! Property tests: any input is parsed or rejected, and every diagnostic points to a location
 //! within the input.
 
-#![allow(clippy::unwrap_used)] // test code
-
 use std::collections::BTreeMap;
 
 use proptest::collection::vec;

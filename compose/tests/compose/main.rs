@@ -1,0 +1,12 @@
+//! Integration tests of the compose loader. They form one binary to save build time.
+
+#![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod archive;
+mod corpus;
+mod fuzz;
+mod golden;
+mod properties;
+mod schema;
+mod several_files;
+mod vectors;
