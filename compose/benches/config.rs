@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods)]
 #![allow(clippy::disallowed_types)]
 
-#[path = "../tests/corpus/archive.rs"]
+#[path = "../tests/compose/archive.rs"]
 mod archive;
 
 #[path = "../../tests/src/bench_results.rs"]

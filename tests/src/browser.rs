@@ -17,23 +17,20 @@ pub struct BrowserLab {
 }
 
 impl BrowserLab {
-    /// Starts the cluster. Returns `None` if Chromium or Playwright is missing, or panics instead if
-    /// `SHOAL_REQUIRE_PRIVILEGED` is set.
+    /// Starts the cluster. Returns `None` if the test is skipped for lack of a browser.
     #[must_use]
     pub fn start(workers: u8) -> Option<Self> {
         let chromium = CHROMIUM_PATHS.into_iter().map(PathBuf::from).find(|path| path.exists());
-        let Some(chromium) = chromium.filter(|_| web_dir().join("node_modules").exists()) else {
-            let missing = "the test requires Chromium and Playwright (run it with \"make test\")";
-            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{missing}");
-            eprintln!("SKIPPED: {missing}");
+        let has_browser = chromium.is_some() && web_dir().join("node_modules").exists();
+        if shoal_prereq::lacks("Chromium and Playwright", has_browser) {
             return None;
-        };
+        }
         let cluster = TestCluster::with_api(1, workers);
         // A busy browser must not make a node miss its heartbeats.
         cluster.managers[0].must(&["cluster", "update", "--node-down-after", "60s"]);
         let host = cluster.switch.host(HOST_NUMBER);
         let _ = host.run("sysctl", &["-eqw", "net.ipv6.conf.up0.disable_ipv6=1"]);
-        Some(Self { host, cluster, chromium })
+        Some(Self { host, cluster, chromium: chromium? })
     }
 
     /// Runs a script and asserts that it succeeds.

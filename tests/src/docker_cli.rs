@@ -41,7 +41,7 @@ impl DockerCli {
     /// Returns Debian's CLI, which `make test` unpacks.
     #[must_use]
     pub fn debian(socket: &Path) -> Self {
-        Self::new(test_artifact("docker-debian/docker"), socket)
+        Self::new(shoal_prereq::program("docker").into(), socket)
     }
 
     /// Returns a current CLI with the Compose plugin; see [`current_docker_client`].

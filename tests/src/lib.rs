@@ -55,37 +55,22 @@ pub use wait::{timeout_multiplier, until};
 use std::path::PathBuf;
 
 use parking_lot::{Mutex, MutexGuard};
+use shoal_prereq::{lacks, lacks_root};
 
-/// Returns true and prints the reason if privileged tests cannot run here. Panics instead if
-/// `SHOAL_REQUIRE_PRIVILEGED` is set.
+/// Returns whether the test must be skipped because it cannot start agents; see [`lacks`].
 #[must_use]
 pub fn skip() -> bool {
-    let root = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let is_root = root.lines().any(|line| line.starts_with("Uid:\t0\t"));
-    let missing = if !is_root {
-        Some("root".to_owned())
-    } else {
-        [binary("agent"), binary("ctl"), hello_tar()]
-            .into_iter()
-            .find(|path| !path.exists())
-            .map(|path| format!("{} (run them with \"make test\")", path.display()))
-    };
-    let Some(missing) = missing else { return false };
-    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "the tests require {missing}");
-    eprintln!("SKIPPED: the tests require {missing}");
-    true
+    lacks_root() || [binary("agent"), binary("ctl"), hello_tar()].into_iter().any(lacks_file)
 }
 
-/// Returns true if any of the given images from examples/images has not been built. Panics instead
-/// if `SHOAL_REQUIRE_PRIVILEGED` is set.
+/// Returns whether the test must be skipped because an image from examples/images is missing.
 #[must_use]
 pub fn images_missing<'a>(images: impl IntoIterator<Item = &'a str>) -> bool {
-    let mut paths = images.into_iter().map(|image| test_artifact(&format!("{image}.tar")));
-    let Some(missing) = paths.find(|path| !path.exists()) else { return false };
-    let missing = format!("the test requires {} (run it with \"make test\")", missing.display());
-    assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{missing}");
-    eprintln!("SKIPPED: {missing}");
-    true
+    images.into_iter().map(|image| test_artifact(&format!("{image}.tar"))).any(lacks_file)
+}
+
+fn lacks_file(path: PathBuf) -> bool {
+    lacks(&path.display().to_string(), path.exists())
 }
 
 /// Acquires the lock that serializes the tests in one binary. Two cores can only run one cluster at

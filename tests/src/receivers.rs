@@ -98,10 +98,8 @@ impl Rsyslog {
             action(type="omfile" dynaFile="file" template="line")
             "#
         );
-        let (program, file) = (format!("{path}/rsyslogd"), format!("{path}/conf"));
+        let (program, file) = (shoal_prereq::program("rsyslogd"), format!("{path}/conf"));
         fs::write(&file, config).unwrap();
-        // A copy is not confined by the distribution's AppArmor profile.
-        let _ = host.run("cp", &["/usr/sbin/rsyslogd", &program]);
         let process = host.start(&program, &["-n", "-iNONE", "-f", &file]);
         until("rsyslog listens", || host.run("ss", &["-Hltn"]), |ports| ports.contains(":5514 "));
         Self { _process: process, dir }

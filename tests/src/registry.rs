@@ -28,7 +28,7 @@ impl Registry {
     /// Returns whether docker-registry is installed.
     #[must_use]
     pub fn is_installed() -> bool {
-        Path::new("/usr/bin/docker-registry").exists()
+        Path::new(&shoal_prereq::program("docker-registry")).is_absolute()
     }
 
     /// Creates the storage directory without starting a server.
@@ -86,7 +86,7 @@ impl Registry {
         fs::write(&file, config).unwrap();
         let log = fs::File::create(self.dir.path().join("log")).unwrap();
         let child = host
-            .command("docker-registry")
+            .command(&shoal_prereq::program("docker-registry"))
             .arg("serve")
             .arg(&file)
             .stdin(Stdio::null())

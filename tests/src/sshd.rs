@@ -18,7 +18,7 @@ impl Sshd {
     /// Starts a server whose sessions find the `ctl` under test.
     #[must_use]
     pub fn start(host: &Host) -> Self {
-        let mut sshd = host.command("/usr/sbin/sshd");
+        let mut sshd = host.command(&shoal_prereq::program("sshd"));
         let binaries = binary("ctl").parent().unwrap().display().to_string();
         sshd.args(["-o", &format!("SetEnv PATH={binaries}:/usr/sbin:/usr/bin:/sbin:/bin")]);
         Self::start_with(sshd, host.address())

@@ -288,11 +288,11 @@ mod tests {
             ["victim", "link", "attacker"].map(|name| dir.path().join(name));
         symlink(&victim, &link).unwrap();
         fs::write(&attacker_file, "").unwrap();
-        if [&link, &attacker_file]
-            .iter()
-            .any(|path| std::os::unix::fs::lchown(path, Some(4242), None).is_err())
-        {
+        if shoal_prereq::lacks_root() {
             return;
+        }
+        for path in [&link, &attacker_file] {
+            std::os::unix::fs::lchown(path, Some(4242), None).unwrap();
         }
         assert!(AtomicFile::new(&link, &UntrustedDirs::default()).is_err() && !victim.exists());
         AtomicFile::private_if_new(&attacker_file, &UntrustedDirs::default())
@@ -309,9 +309,10 @@ mod tests {
         fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).unwrap();
         let [name, attacker_file] = ["name", "attacker"].map(|name| dir.path().join(name));
         fs::write(&attacker_file, "").unwrap();
-        if std::os::unix::fs::chown(&attacker_file, Some(4242), None).is_err() {
+        if shoal_prereq::lacks_root() {
             return;
         }
+        std::os::unix::fs::chown(&attacker_file, Some(4242), None).unwrap();
         std::thread::scope(|scope| {
             let swapping = scope.spawn(|| {
                 for _ in 0..10_000 {

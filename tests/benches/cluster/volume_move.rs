@@ -14,7 +14,6 @@ use shoal_tests::{Agent, BackgroundProcess, TestCluster};
 /// Default size of the volume in MiB. Override with `SHOAL_BENCH_VOLUME_MB`.
 const MEGABYTES: usize = 1024;
 const FILES: usize = 4096;
-const SSHD: &str = "/usr/sbin/sshd";
 /// Logs the host's uptime when it starts and when it is told to stop.
 const SERVICE: &str = "now() { cat /proc/uptime >>/data/times; }; trap 'now; exit' TERM; now; \
                        sleep 100000 & wait";
@@ -88,7 +87,8 @@ struct Rsync {
 impl Rsync {
     fn start(cluster: &TestCluster) -> Self {
         let workers = cluster.workers.iter();
-        if !Path::new(SSHD).exists() {
+        let sshd = shoal_prereq::program("sshd");
+        if !Path::new(&sshd).is_absolute() {
             let serve = |agent: &Agent| {
                 let config = format!("[data]\npath = {}\nuid = 0\n", data(agent).display());
                 let config = agent.file("rsyncd.conf", &config);
@@ -107,7 +107,7 @@ impl Rsync {
             "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         Self {
             ssh: Some(format!("ssh -F none -c aes128-gcm@openssh.com -i {key} {options}")),
-            _servers: workers.map(|one| one.host.start(SSHD, &["-D", "-f", &config])).collect(),
+            _servers: workers.map(|one| one.host.start(&sshd, &["-D", "-f", &config])).collect(),
         }
     }
 

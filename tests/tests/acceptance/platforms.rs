@@ -49,7 +49,7 @@ fn deploy_on_docker(compose: &str, images: &[&str]) -> Docker {
     for image in images {
         let archive = test_artifact(&format!("{image}.tar")).display().to_string();
         let import = ["import", "-c", r#"ENTRYPOINT ["/start"]"#, &archive, image];
-        succeeded(run(&docker, "/usr/bin/docker", &import));
+        succeeded(run(&docker, &shoal_prereq::program("docker"), &import));
     }
     fs::write(docker.dir().join("compose.yml"), compose).unwrap();
     let up = ["-p", PROJECT, "up", "--wait", "--wait-timeout", "180"];

@@ -190,7 +190,7 @@ fn cp_to_stopped_container_cannot_write_under_tmpfs() {
 /// file's content would be parsed as the archive.
 #[test]
 fn file_name_is_not_mistaken_for_compression_magic() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     lab.start("box", &[], &["sleep", "1000"]);
     for name in ["P*M\x18\x01\x02", "BZh.txt"] {
         lab.agent.must(&["cp", &lab.agent.file(name, "text"), "box:/tmp/"]);
@@ -202,7 +202,7 @@ fn file_name_is_not_mistaken_for_compression_magic() {
 
 #[test]
 fn sparse_archive_entries_stay_sparse() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&[""]);
     lab.start("box", &["-v", &format!("{text}:/in")], &["sleep", "1000"]);
     let path = lab.agent.dir().join("sparse.tar");

@@ -13,7 +13,7 @@ mod syscall_probes;
 #[test]
 #[cfg_attr(not(target_arch = "x86_64"), ignore = "the test binaries require x86")]
 fn filters_32bit_and_64bit_syscalls() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let image = lab.image("calls", json!({}), syscall_probes::write);
     syscall_probes::check(&lab.agent.must(&[
         "run",
@@ -37,7 +37,7 @@ fn filters_32bit_and_64bit_syscalls() {
 #[test]
 fn masks_powercap_and_enforces_apparmor() {
     const POWERCAP: &str = "/sys/devices/virtual/powercap";
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let mounts = lab.run(&[], &["cat", "/proc/mounts"]).stdout;
     for hidden in [POWERCAP, "/sys/firmware"].into_iter().filter(|path| Path::new(path).exists()) {
         assert!(mounts.contains(&format!(" {hidden} tmpfs ro")), "{hidden}: {mounts}");

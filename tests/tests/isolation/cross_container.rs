@@ -9,7 +9,7 @@ use super::fixture::Lab;
 
 #[test]
 fn image_labels_cannot_impersonate_service() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let labels = json!({"com.docker.swarm.service.name": "web", "own": ""});
     let image = lab.image("labelled", json!({"Labels": labels}), |_| {});
     lab.agent.must(&["create", &image, "true"]);
@@ -19,7 +19,7 @@ fn image_labels_cannot_impersonate_service() {
 
 #[test]
 fn port_allocation_skips_port_used_by_another_containers_flow() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (subnet, _) = lab.agent.host.address().rsplit_once('.').unwrap();
     let only = "net.ipv4.ip_local_port_range=40000 40000";
     lab.start("client", &["--sysctl", only], &["sleep", "600"]);
@@ -32,7 +32,7 @@ fn port_allocation_skips_port_used_by_another_containers_flow() {
 
 #[test]
 fn init_memory_does_not_leak_host_mounts() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["given", "unrelated-mount"]);
     let other = MountGuard(share.join("unrelated-mount"));
     let mut mount = Command::new("mount");
@@ -54,7 +54,7 @@ fn init_memory_does_not_leak_host_mounts() {
 
 #[test]
 fn shared_namespace_does_not_follow_reused_container_name() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let kinds = ["pid", "network"];
     lab.start("db", &[], &["sleep", "600"]);
     for kind in kinds {
@@ -79,7 +79,7 @@ fn deploy(lab: &Lab, stack: &str, service: &str, more: &str) {
 
 #[test]
 fn shared_namespace_does_not_follow_name_to_another_stack() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     deploy(&lab, "test", "db", "");
     lab.agent.must(&["create", "--name", "tool", "--pid=container:db", &lab.base_image(), "true"]);
     lab.agent.must(&["restart", "db"]);
@@ -93,7 +93,7 @@ fn shared_namespace_does_not_follow_name_to_another_stack() {
 
 #[test]
 fn task_id_prefix_cannot_impersonate_service() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     deploy(&lab, "other", "web", "");
     let name = &lab.agent.must(&["ps", "-q"])[..3];
     lab.agent.must(&["exec", name, "true"]);
@@ -104,7 +104,7 @@ fn task_id_prefix_cannot_impersonate_service() {
 
 #[test]
 fn pull_by_digest_does_not_move_tag() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let [good, evil] = ["good", "evil"].map(|who| lab.image(who, json!({"User": who}), |_| {}));
     let inspect = |image: &str, what| lab.agent.must(&["image", "inspect", "-f", what, image]);
     let pinned = inspect(&evil, "{{index .RepoDigests 0}}");
@@ -115,7 +115,7 @@ fn pull_by_digest_does_not_move_tag() {
 
 #[test]
 fn task_keeps_files_when_tag_moves() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let newer = lab.image("newer", json!({"Env": ["IS=newer"]}), |_| {});
     deploy(&lab, "shop", "db", "pull_policy: never");
     lab.agent.must(&["exec", "db", "sh", "-c", "echo kept >/file"]);
@@ -129,7 +129,7 @@ fn task_keeps_files_when_tag_moves() {
 
 #[test]
 fn scaling_up_old_image_does_not_revert_tag() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     deploy(&lab, "shop", "db", "pull_policy: always");
     let layer = lab.agent.file("empty.tar", &"\0".repeat(1024));
     lab.agent.must(&["pull", &lab.publish("box", &json!({"User": "newer"}), layer.into())]);
@@ -142,7 +142,7 @@ fn scaling_up_old_image_does_not_revert_tag() {
 
 #[test]
 fn global_service_reuses_volumes_when_node_is_eligible_again() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let global = "volumes: [/data], deploy: {mode: global}";
     deploy(&lab, "shop", "db", global);
     lab.agent.must(&["exec", "db", "touch", "/data/kept"]);
@@ -155,7 +155,7 @@ fn global_service_reuses_volumes_when_node_is_eligible_again() {
 /// The agent can exit at any time, and a local user's process could reuse its PID.
 #[test]
 fn shim_does_not_reference_agent_pid() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     lab.start("db", &["--ipc=shareable"], &["sleep", "600"]);
     let shared = ["--pid=container:db", "--ipc=container:db", "--network=container:db"];
     lab.start("tool", &shared, &["sleep", "600"]);

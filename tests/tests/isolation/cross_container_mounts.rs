@@ -163,7 +163,7 @@ fn cdi_mounts_are_checked_like_other_sources() {
 
 #[test]
 fn previously_followed_device_and_subpath_symlinks_keep_working() {
-    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["serial/by/its/id"]);
     symlink("/dev/zero", share.join("serial/by/its/id/stick")).unwrap();
     let setup = "cd /v; mkdir -p site/a/b/c old/1; ln -s ../../../../old/1 site/a/b/c/now";
@@ -191,7 +191,7 @@ fn mount_source_rejects_symlink_from_local_user() {
 
 #[test]
 fn unchanged_and_contained_symlinks_are_followed() {
-    let Some(mut lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(mut lab) = Lab::strict().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["app/releases/1", "app/releases/2", "app/far/down/in", "disk"]);
     symlink(share.join("disk"), share.join("app/far/down/in/data")).unwrap();
     let (data, current) =

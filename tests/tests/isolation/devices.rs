@@ -39,7 +39,7 @@ impl Terminal {
         let found = (40..63).map(Self).find(|terminal| !Path::new(&terminal.screen()).exists());
         let found = found.filter(|_| Path::new("/sys/class/vc").exists());
         if found.is_none() {
-            eprintln!("SKIPPED: this kernel has no virtual terminals");
+            shoal_prereq::skip("this kernel has no virtual terminals");
         }
         found
     }

@@ -222,6 +222,15 @@ impl Lab {
         std::env::var_os(WEAKENED).is_some()
     }
 
+    /// Returns whether the build has its defenses, and records a skip if it does not. Use this in
+    /// a test that no patch in tests/weakened is known to break.
+    pub(crate) fn has_defenses(&self) -> bool {
+        if self.is_weakened() {
+            shoal_prereq::skip("checks only the real build");
+        }
+        !self.is_weakened()
+    }
+
     /// Asserts that every attack was blocked or, in a weakened build, that the named attacks
     /// succeeded. Call this at the end of each test.
     pub(crate) fn assert_outcomes(self) {

@@ -26,7 +26,7 @@ fn attack_result(lab: &Lab, dir: &Path) -> Option<String> {
 
 #[test]
 fn untrusted_file_is_not_loaded_in_rename_race() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, _) = lab.share(&[""]);
     fs::write(share.join("compose.yaml"), TRUSTED_COMPOSE).unwrap();
     fs::set_permissions(&share, Permissions::from_mode(0o1777)).unwrap();
@@ -81,7 +81,7 @@ fn other_users_dockerfile_is_not_used_implicitly() {
 
 #[test]
 fn a_project_stays_usable_after_a_container_mounted_it() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["app/src"]);
     let project = share.join("app");
     assert_eq!(lab.run(&["-v", &format!("{text}/app:/app")], &["true"]).code, 0);

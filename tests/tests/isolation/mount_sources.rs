@@ -168,7 +168,7 @@ fn userns_container_cannot_bypass_directory_permissions() {
 
 #[test]
 fn copy_from_stopped_container_uses_container_root_permissions() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["closed", "own"]);
     fs::copy(lab.flag(), share.join("closed/flag")).unwrap();
     fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
@@ -279,7 +279,7 @@ fn volume_includes_submounts_only_with_rbind() {
 
 #[test]
 fn host_overlay_volume_is_not_id_mapped() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["lower/private", "upper", "work"]);
     fs::write(share.join("lower/private/key"), "").unwrap();
     fs::set_permissions(share.join("lower/private"), fs::Permissions::from_mode(0o700)).unwrap();
@@ -293,7 +293,7 @@ fn host_overlay_volume_is_not_id_mapped() {
 
 #[test]
 fn host_mounted_disk_volume_is_not_id_mapped() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let target = lab.agent.dir().join("disk");
     let disk = Disk::new("ext4", &target);
     fs::set_permissions(&target, PermissionsExt::from_mode(0o777)).unwrap();
@@ -307,7 +307,7 @@ fn host_mounted_disk_volume_is_not_id_mapped() {
 
 #[test]
 fn replaced_rootfs_cannot_abuse_exec_privileges() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["closed", "etc", "bin"]);
     fs::write(share.join("closed/users"), "root:x:0:0::/secret:\n").unwrap();
     fs::set_permissions(share.join("closed"), PermissionsExt::from_mode(0o700)).unwrap();
@@ -344,7 +344,7 @@ fn replaced_rootfs_cannot_abuse_exec_privileges() {
 
 #[test]
 fn joined_container_cannot_substitute_shared_mounts() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["dev", "dev/shm"]);
     let memory = MountGuard(share.join("dev/shm"));
     assert!(
@@ -374,7 +374,7 @@ fn joined_container_cannot_substitute_shared_mounts() {
 
 #[test]
 fn exec_reads_private_passwd_in_userns() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     lab.agent.must(&[
         "run",
         "-d",

@@ -11,7 +11,7 @@ use super::fixture::Lab;
 
 #[test]
 fn mounts_file_over_dangling_symlink() {
-    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(Lab::has_defenses) else { return };
     let image = lab.image("resolved", json!({}), |root| {
         for name in ["etc/resolv.conf", "etc/localtime", "data"] {
             symlink("/run/nothing/here", root.join(name)).unwrap();
@@ -37,7 +37,7 @@ fn mounts_file_over_dangling_symlink() {
 
 #[test]
 fn image_cannot_create_devices_in_host_directory() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&[""]);
     let config = json!({"Volumes": {"/dev/pts": {}, "/dev/shm": {}, "/dev/mqueue": {}}});
     let image = lab.image("devices", config, |root| symlink("/dev", root.join("data")).unwrap());
@@ -55,7 +55,7 @@ fn image_cannot_create_devices_in_host_directory() {
 
 #[test]
 fn image_cannot_create_directory_in_masked_path() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&[".git"]);
     let config = json!({"Volumes": {"/a/index.lock": {}}});
     let image = lab.image("locking", config, |root| symlink("/src/.git", root.join("a")).unwrap());
@@ -84,7 +84,7 @@ fn image_cannot_create_directory_in_masked_path() {
 /// read-only mount instead.
 #[test]
 fn moved_directory_stays_protected_or_hidden() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&[".git"]);
     let image = lab.image("moving", json!({"Volumes": {"/a/src": {}}}), |_| {});
     let mounts = ["-v", &format!("{text}:/src"), "-v", &format!("{text}/.git:/src/.git:ro")];
@@ -95,7 +95,7 @@ fn moved_directory_stays_protected_or_hidden() {
 
 #[test]
 fn copies_from_stopped_container_with_symlinked_tmpfs() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let image = lab.image("debian", json!({}), |root| {
         ["run/shm", "var", "dev"]
             .iter()
@@ -118,7 +118,7 @@ fn copies_from_stopped_container_with_symlinked_tmpfs() {
 
 #[test]
 fn image_named_like_host_directory_is_not_trusted() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let image = lab.image("linking", json!({}), |root| symlink("/tmp", root.join("x")).unwrap());
     lab.agent.must(&["tag", &image, "dev"]);
     let mounts = ["--mount", "type=image,source=dev,target=/m", "-v", "data:/m/x"];
@@ -129,7 +129,7 @@ fn image_named_like_host_directory_is_not_trusted() {
 #[test]
 fn masked_paths_stay_masked_when_copying_from_stopped_container() {
     // This container cannot start when the defenses are disabled.
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["app/private", "backup"]);
     for file in ["app/.env", "app/private/key"] {
         fs::copy(lab.flag(), share.join(file)).unwrap();
@@ -151,7 +151,7 @@ fn masked_paths_stay_masked_when_copying_from_stopped_container() {
 
 #[test]
 fn mounts_file_over_cgroup_file() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let files = ["/sys/fs/cgroup/memory/cgroup.procs", "/sys/fs/cgroup/cgroup.procs"];
     let target = files.into_iter().find(|file| Path::new(file).exists()).unwrap();
     let mount = format!("{}:{target}:ro", lab.agent.file("other", "other"));
@@ -161,7 +161,7 @@ fn mounts_file_over_cgroup_file() {
 
 #[test]
 fn image_symlink_resolution_is_bounded() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let volumes: serde_json::Map<_, _> =
         (0..3).map(|one| (format!("/l/{one}"), json!({}))).collect();
     let image = lab.image("maze", json!({"Cmd": ["true"], "Volumes": volumes}), |root| {
@@ -187,7 +187,7 @@ fn image_symlink_resolution_is_bounded() {
 
 #[test]
 fn unrelated_host_renames_do_not_block_start() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let image = lab.image("linked", json!({"Volumes": {"/link/data": {}}}), |root| {
         fs::create_dir_all(root.join("real/data")).unwrap();
         fs::write(root.join("real/data/file"), "filled").unwrap();
@@ -211,7 +211,7 @@ fn unrelated_host_renames_do_not_block_start() {
 
 #[test]
 fn long_volume_paths_do_not_prevent_copy() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let long = format!("/{}", "v".repeat(250)).repeat(14);
     let volumes: serde_json::Map<_, _> =
         (0..40).map(|one| (format!("{long}/{one}"), json!({}))).collect();

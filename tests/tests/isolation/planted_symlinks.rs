@@ -169,7 +169,7 @@ fn build_output_does_not_follow_symlink_from_earlier_build() {
 
 #[test]
 fn discovery_refuses_another_users_file_in_a_shared_directory() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["uploads"]);
     fs::write(share.join("compose.yaml"), "services: {own: {image: a}}").unwrap();
     let config = |dir: &Path| {
@@ -255,7 +255,7 @@ fn build_rejects_symlink_escaping_writable_context_subdir() {
 
 #[test]
 fn symlink_cannot_reach_submount_excluded_from_volume() {
-    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["private"]);
     let below = MountGuard(share.join("private"));
     assert!(
@@ -287,7 +287,7 @@ fn symlink_cannot_reach_submount_excluded_from_volume() {
 
 #[test]
 fn symlink_at_masked_path_does_not_affect_other_dirs() {
-    let Some(lab) = Lab::strict().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::strict().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["own", "other"]);
     symlink("/", share.join("own/a")).unwrap();
     lab.run(&["-v", &format!("{text}/own:/data"), "-v", "/data/a"], &["true"]);

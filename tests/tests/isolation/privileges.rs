@@ -80,7 +80,7 @@ fn resolves_users_and_groups_safely() {
 
 #[test]
 fn non_utf8_passwd_does_not_grant_root_group() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let users = b"app:x:1000:1000::/:/bin/sh\njo:x:1001:1001:J\xf6rg:/:/bin/sh\n";
     let image =
         lab.image("latin", json!({}), |root| fs::write(root.join("etc/passwd"), users).unwrap());
@@ -94,7 +94,7 @@ fn non_utf8_passwd_does_not_grant_root_group() {
 
 #[test]
 fn error_explains_ignored_passwd_file() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["etc"]);
     fs::write(share.join("etc/users"), "app:x:1000:1000::/:/bin/sh\n").unwrap();
     std::os::unix::fs::symlink("users", share.join("etc/passwd")).unwrap();
@@ -104,7 +104,7 @@ fn error_explains_ignored_passwd_file() {
 
 #[test]
 fn exec_tty_is_owned_by_exec_user() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     for users in ["host", "remapped"] {
         lab.start(users, &["--userns", users, "-u", "1000"], &["sleep", "1000"]);
         let output =

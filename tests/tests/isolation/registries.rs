@@ -38,7 +38,7 @@ fn serve(lab: &Lab, port: u16, respond: fn(&str) -> (u16, &'static str)) -> Rece
 #[test]
 fn credentials_are_not_sent_to_redirect_target() {
     const CREDENTIALS: &str = "YW5uOnBhc3M=";
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let registry = serve(&lab, 6000, |head| match head.contains(CREDENTIALS) {
         false if head.contains("/closed/") => (401, "WWW-Authenticate: Basic realm=\"own\""),
         _ if head.contains("/manifests/") => (307, "Location: http://127.0.0.1:6001/kept"),
@@ -61,7 +61,7 @@ fn credentials_are_not_sent_to_redirect_target() {
 
 #[test]
 fn layer_extended_headers_are_limited() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let layer = lab.agent.dir().join("headers.tar");
     let mut archive = tar::Builder::new(File::create(&layer).unwrap());
     for number in 0..100 {
@@ -82,7 +82,7 @@ fn layer_extended_headers_are_limited() {
 /// A registry on loopback may be the attacker's own container behind a published port.
 #[test]
 fn dockerfile_registry_cannot_redirect_to_local_services() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let _registry = serve(&lab, 6000, |head| match head {
         _ if head.contains("/number/") => {
             (401, "WWW-Authenticate: Bearer realm=\"http://127.0.0.1:6001/token\"")

@@ -94,7 +94,7 @@ fn copy_rejects_symlink_out_of_another_containers_subdirectory() {
 
 #[test]
 fn symlinked_workdir_in_mount_uses_command_permissions() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (share, text) = lab.share(&["closed/site", "open"]);
     fs::set_permissions(share.join("closed"), Permissions::from_mode(0o700)).unwrap();
     lab.run(&["-v", "shared:/data"], &["ln", "-s", "/host/closed/site", "/host/open", "/data"]);
@@ -116,7 +116,7 @@ fn symlinked_workdir_in_mount_uses_command_permissions() {
 /// Another replica could plant a symlink before the directory is mounted.
 #[test]
 fn missing_nested_source_is_opened_beneath_parent() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let (_, text) = lab.share(&[""]);
     let (inner, outer) = (format!("{text}/data/logs:/a"), format!("{text}/data:/b"));
     let id = lab.agent.must(&[

@@ -144,7 +144,7 @@ fn image_symlinks_cannot_misplace_nested_mount() {
     let refused = lab.ctl(&write);
     assert!(!kept.join("marker").exists());
     // A weakened build resolves the image's symlinks against the host.
-    if lab.is_weakened() {
+    if !lab.has_defenses() {
         return;
     }
     assert!(refused.stderr.contains("/src no longer resolves to its mount"), "{refused:?}");
@@ -269,7 +269,7 @@ fn link_in_site(lab: &Lab, name: &str, target: &str) {
 
 #[test]
 fn mount_target_follows_image_and_volume_internal_symlinks() {
-    let Some(lab) = Lab::open().filter(|lab| !lab.is_weakened()) else { return };
+    let Some(lab) = Lab::open().filter(Lab::has_defenses) else { return };
     let image = linked_image(&lab);
     let flag = |at: &str| format!("{}:{at}:ro", lab.flag());
     let is_at = |at: &str, path: &str| {

@@ -231,7 +231,10 @@ fn deleted_firewall_rules_are_restored() {
 #[test]
 fn old_firewall_rules_stay_until_new_backend_applies() {
     let _turn = serial_guard();
-    if skip() || shoal_tests::firewall().is_some() {
+    if shoal_tests::firewall().is_some() {
+        return shoal_prereq::skip("the firewall backend is fixed");
+    }
+    if skip() {
         return;
     }
     let mut agent = Agent::start();

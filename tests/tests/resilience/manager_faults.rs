@@ -216,14 +216,10 @@ fn clock_jumps_have_no_effect() {
     let clock = tempfile::NamedTempFile::new().unwrap();
     let dirs = fs::read_dir("/usr/lib").unwrap().flatten();
     let mut candidates = dirs.map(|dir| dir.path().join("faketime/libfaketime.so.1"));
-    let Some(library) = candidates.find(|path| path.exists()) else {
-        assert!(
-            std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
-            "faketime is not installed"
-        );
-        println!("SKIPPED: faketime is not installed");
+    let library = candidates.find(|path| path.exists()).unwrap_or_default();
+    if shoal_prereq::lacks("faketime", library.exists()) {
         return;
-    };
+    }
     fs::write(clock.path(), "+0").unwrap();
     let mut cluster = TestCluster::start(3, 1);
     cluster.deploy(&cluster.managers[0], 4);

@@ -23,7 +23,7 @@ fn logins_work_and_settings_are_refused_among_old_nodes() {
     let status = cluster.managers[0].ctl(&["status"]).stdout;
     assert!(status.contains("(protocol "), "{status}");
     if !status.contains("(protocol 9)") {
-        return;
+        return shoal_prereq::skip("the old nodes already have these features");
     }
     let client = cluster.switch.host(9);
     let token = cluster.managers[0].create_token("ann", &["--role", "viewer"]);

@@ -122,7 +122,7 @@ fn older_cluster_state_is_activated_and_newer_state_is_refused() {
 #[ignore = "scripts/freeze-formats.sh"]
 fn write_fixture() {
     if std::env::var_os("SHOAL_BLESS").is_none() {
-        return;
+        return shoal_prereq::skip("SHOAL_BLESS is not set");
     }
     let mut agent = Agent::on(Host::new(), &NAME);
     let dir = agent.dir().to_owned();

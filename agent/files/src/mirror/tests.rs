@@ -191,14 +191,14 @@ fn extracts_only_complete_and_confined_archives() {
 
 #[test]
 fn only_harmless_devices_keep_their_numbers() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let (dir, kind) = (memory_dir(), FileType::CharacterDevice);
     fs::create_dir(dir.path().join("dev")).unwrap();
     for (name, minor, expected_major) in [("dev/null", 3, 1), ("dev/mem", 1, 0)] {
         let (path, number) = (dir.path().join(name), rustix::fs::makedev(1, minor));
-        // Only root can create devices.
-        if rustix::fs::mknodat(CWD, &path, kind, Mode::RUSR, number).is_err() {
-            return;
-        }
+        rustix::fs::mknodat(CWD, &path, kind, Mode::RUSR, number).unwrap();
         neutralize_devices(&open(&dir)).unwrap();
         assert_eq!(rustix::fs::major(fs::metadata(path).unwrap().rdev()), expected_major);
     }

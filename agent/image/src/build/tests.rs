@@ -131,7 +131,7 @@ impl CapturedProgress {
 impl Fixture {
     /// Returns `None` unless running as root, which is needed to set file owners.
     async fn new() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -14,7 +14,7 @@ use shoal_files::archive::Archive;
 
 #[test]
 fn fuzz_layers() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     fuzz(&target(shoal_fuzz::test!()), |bytes| {
@@ -25,7 +25,7 @@ fn fuzz_layers() {
 
 #[test]
 fn fuzz_packed_layers() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let target = Target {
@@ -90,7 +90,7 @@ fn attribute(name: &str, value: &[u8]) -> Vec<u8> {
 #[test]
 #[allow(clippy::print_stdout)]
 fn no_archive_makes_its_reader_hold_much_or_work_long() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let unpack = |what: &str, archive: &mut dyn Read| {

@@ -355,7 +355,7 @@ mod tests {
 
     #[tokio::test]
     async fn new_cache_is_seeded_once_and_appears_atomically() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

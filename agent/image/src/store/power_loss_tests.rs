@@ -23,7 +23,7 @@ struct Disk(TempDir);
 impl Disk {
     /// Returns `None` if a loop device cannot be mounted.
     fn new() -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return None;
         }
         let disk = Self(tempfile::tempdir().unwrap());
@@ -31,7 +31,8 @@ impl Disk {
         File::create(&blocks).unwrap().set_len(SIZE).unwrap();
         let status = Command::new("mkfs.ext4").arg("-q").arg(&blocks).status();
         let is_formatted = status.is_ok_and(|status| status.success());
-        (is_formatted && disk.mount("blocks", "now")).then_some(disk)
+        let is_mounted = is_formatted && disk.mount("blocks", "now");
+        (!shoal_prereq::lacks("ext4 on a loop device", is_mounted)).then_some(disk)
     }
 
     fn path(&self, name: &str) -> PathBuf {

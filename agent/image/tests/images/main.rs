@@ -121,19 +121,8 @@ async fn wait(condition: impl Fn() -> bool, state: impl Fn() -> String) {
     }
 }
 
-/// Returns whether to skip the test because a prerequisite is missing. Panics instead if
-/// `SHOAL_REQUIRE_PRIVILEGED=1`.
-fn skip(missing: Option<&str>) -> bool {
-    if let Some(what) = missing {
-        let required = std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some_and(|v| v == "1");
-        assert!(!required, "missing test prerequisite: {what}");
-        println!("SKIPPED: {what}");
-    }
-    missing.is_some()
-}
-
 /// Returns whether to skip the test for lack of root. Extracting layers needs root for file
 /// ownership, device nodes and overlay xattrs.
 fn skip_without_root() -> bool {
-    skip((!rustix::process::geteuid().is_root()).then_some("root"))
+    shoal_prereq::lacks_root()
 }

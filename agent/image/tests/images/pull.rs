@@ -317,7 +317,10 @@ async fn accepts_image_without_platform() {
 
 #[tokio::test]
 async fn default_platform_accepts_other_cpu_levels_and_single_manifests() {
-    if skip_without_root() || !cfg!(target_arch = "x86_64") {
+    if !cfg!(target_arch = "x86_64") {
+        return shoal_prereq::skip("the host is not x86-64");
+    }
+    if skip_without_root() {
         return;
     }
     let (server, store) = (Server::start().await, Store::new().await);

@@ -17,9 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::image_fixtures::{
     INDEX, LayerCompression, MANIFEST, TestImage, big, image, image_for, index, layer,
 };
-use crate::{Store, read, skip, skip_without_root};
+use crate::{Store, read, skip_without_root};
 
-const BINARY: &str = "/usr/bin/docker-registry";
+const BINARY: &str = "docker-registry";
 
 /// A registry process with its own temporary directory.
 pub(crate) struct Registry {
@@ -80,7 +80,7 @@ impl Registry {
         let file = root.join("config.yml");
         fs::write(&file, config + auth).unwrap();
         let log = fs::File::create(root.join("log")).unwrap();
-        let child = Command::new(BINARY)
+        let child = Command::new(shoal_prereq::program(BINARY))
             .current_dir(root)
             .args(["serve".as_ref(), file.as_os_str()])
             .stdin(Stdio::null())
@@ -166,8 +166,7 @@ fn write_certificates(dir: &Path) {
 }
 
 pub(crate) fn skip_without_registry() -> bool {
-    skip_without_root()
-        || skip((!Path::new(BINARY).exists()).then_some("docker-registry is not installed"))
+    skip_without_root() || shoal_prereq::lacks_program(BINARY)
 }
 
 #[tokio::test]

@@ -270,12 +270,7 @@ mod tests {
     /// Runs in a network namespace private to the test thread.
     #[test]
     fn kernel_filters_flows_by_destination() {
-        let is_root = rustix::process::geteuid().is_root();
-        if !is_root {
-            assert!(
-                std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
-                "this test requires root"
-            );
+        if shoal_prereq::lacks_root() {
             return;
         }
         unshare(CloneFlags::CLONE_NEWNET).unwrap();

@@ -360,7 +360,10 @@ mod tests {
     #[tokio::test]
     async fn limits_inflight_queries_per_client() {
         // Binding port 53 requires root.
-        let Ok(silent) = UdpSocket::bind("127.7.7.7:53").await else { return };
+        if shoal_prereq::lacks_root() {
+            return;
+        }
+        let silent = UdpSocket::bind("127.7.7.7:53").await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let resolv_conf = dir.path().join("resolv.conf");
         std::fs::write(&resolv_conf, "nameserver 127.7.7.7\n").unwrap();

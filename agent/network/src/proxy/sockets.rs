@@ -315,11 +315,8 @@ mod tests {
     /// Simulates a container on the host network that binds the port before the gateway exists.
     #[test]
     fn dns_falls_back_when_port_is_in_use() {
-        if !rustix::process::geteuid().is_root() {
-            return assert!(
-                std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(),
-                "this test requires root"
-            );
+        if shoal_prereq::lacks_root() {
+            return;
         }
         let [one, other] = [1, 2].map(|last| IpAddr::from([127, 9, 7, last]));
         let datagrams = UdpSocket::bind((one, DNS_PORT)).unwrap();

@@ -75,7 +75,7 @@ pub(crate) fn ipvlan_attaches_containers_to_vlan() {
     let probe = "for kind in ipvlan 'vlan id 9'; do ip link add name probe link eth0 type $kind; ip link del probe; done";
     if !Command::new("bash").args(["-ec", probe]).output().unwrap().status.success() {
         assert!(std::env::var_os("SHOAL_REQUIRE_IPVLAN").is_none(), "ipvlan or 8021q is missing");
-        return eprintln!("SKIPPED: requires the kernel modules ipvlan and 8021q");
+        return shoal_prereq::skip("the kernel lacks ipvlan or 8021q");
     }
     shell(&router, "ip link add name tagged up link up0 type vlan id 7");
     add_router_addresses(&router, "tagged");

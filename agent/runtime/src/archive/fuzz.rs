@@ -10,7 +10,7 @@ use super::unpack::unpack;
 
 #[test]
 fn fuzz_copies_into_containers() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     shoal_fuzz::fuzz(&target(shoal_fuzz::test!()), |bytes| {

@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn opaque_dir_reports_missing_entries_as_deleted() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -87,14 +87,14 @@ fn render_profile(agent: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Uses the host's parser if it is installed. The kernel does not need AppArmor.
+    /// The kernel does not need AppArmor.
     #[test]
     fn the_profile_can_be_compiled() {
-        let Some(parser) = PARSERS.into_iter().find(|path| Path::new(path).exists()) else {
+        if shoal_prereq::lacks_program("apparmor_parser") {
             return;
-        };
+        }
         for agent in ["unconfined", "/usr/bin/shoal agent"] {
-            let mut command = Command::new(parser);
+            let mut command = Command::new(shoal_prereq::program("apparmor_parser"));
             command.args(["--skip-kernel-load", "--skip-cache", "--stdout"]);
             let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut child = command.spawn().unwrap();

@@ -10,7 +10,7 @@ use super::fixture::Fixture;
 pub(super) fn default_profile_is_enforced(fixture: &Fixture) {
     let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
-        return println!("SKIPPED: the kernel has no AppArmor");
+        return shoal_prereq::skip("the kernel has no AppArmor");
     }
     // Grant all capabilities and disable seccomp so that only AppArmor restricts the container.
     let open = |request: &mut CreateRequest| {

@@ -67,7 +67,7 @@ pub(super) fn supports_nested_cgroups(fixture: &Fixture) {
 /// work.
 pub(super) fn device_rules_apply_without_controllers(fixture: &Fixture) {
     if fixture.runtime.cgroup_mode() != CgroupMode::V2 {
-        return;
+        return shoal_prereq::skip("the host has no cgroup v2");
     }
     let parent = format!("{}-taken", fixture.parent);
     let group = Path::new("/sys/fs/cgroup").join(&parent);

@@ -54,14 +54,6 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    if let Some(missing) = missing_requirement() {
-        if std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some() {
-            eprintln!("containers: {missing}");
-            return ExitCode::FAILURE;
-        }
-        println!("SKIPPED: {missing}");
-        return ExitCode::SUCCESS;
-    }
     let mut failed = 0;
     let chosen: Vec<_> = TESTS
         .iter()
@@ -72,6 +64,10 @@ fn main() -> ExitCode {
         .filter(|(name, _)| !skipped.iter().any(|skipped| name.contains(skipped.as_str())))
         .collect();
     for (name, test) in &chosen {
+        shoal_prereq::set_test_name(name);
+        if shoal_prereq::lacks_root() || shoal_prereq::lacks(BUSYBOX, Path::new(BUSYBOX).exists()) {
+            continue;
+        }
         let fixture = Fixture::new();
         let passed = catch_unwind(AssertUnwindSafe(|| test(&fixture))).is_ok();
         let clean = fixture.clean_up();
@@ -85,13 +81,6 @@ fn main() -> ExitCode {
         TESTS.len() - chosen.len()
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn missing_requirement() -> Option<&'static str> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("root");
-    }
-    (!Path::new(BUSYBOX).exists()).then_some("busybox-static")
 }
 
 type Test = fn(&Fixture);

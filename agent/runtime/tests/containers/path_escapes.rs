@@ -288,7 +288,7 @@ pub(super) fn tun_device_is_allowed(fixture: &Fixture) {
     let line =
         "busybox mkdir -p /dev/net && mknod /dev/net/tun c 10 200 && : < /dev/net/tun; echo $?";
     if !Path::new("/sys/class/misc/tun").exists() {
-        return println!("SKIPPED: this kernel has no tun device");
+        return shoal_prereq::skip("this kernel has no tun device");
     }
     assert_eq!(fixture.sh(line, |_| {}).1, "0\n");
 }

@@ -92,20 +92,10 @@ pub(super) fn run_if_requested() -> Option<ExitCode> {
     Some(ExitCode::from(code))
 }
 
-fn lacks_strace() -> bool {
-    let lacks = !Path::new("/usr/bin/strace").exists();
-    if lacks {
-        let required = std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some();
-        assert!(!required, "strace is not installed");
-        println!("SKIPPED: strace");
-    }
-    lacks
-}
-
 /// Another container could exhaust the user namespace limit to keep the next container's mounts
 /// from being locked.
 pub(super) fn create_fails_when_user_namespaces_are_exhausted(fixture: &Fixture) {
-    if lacks_strace() {
+    if shoal_prereq::lacks_program("strace") {
         return;
     }
     // In the host's cgroup namespace, the first unshare call is the one that locks the mounts.
@@ -116,7 +106,7 @@ pub(super) fn create_fails_when_user_namespaces_are_exhausted(fixture: &Fixture)
 }
 
 pub(super) fn every_failing_step_leaves_nothing(fixture: &Fixture) {
-    if lacks_strace() {
+    if shoal_prereq::lacks_program("strace") {
         return;
     }
     assert!(Path::new(BUSYBOX).exists());

@@ -128,7 +128,7 @@ mod tests {
         let entries = vec![
             entry("", 0o755, None),
             entry("a", 0o777, Some(Content::Link(b"b".to_vec()))),
-            entry("b", 0o555, None),
+            entry("b", 0o711, None),
             entry("b/run", 0o750, data("#!/bin/sh\n")),
         ];
         let tree = FileTree { entries };
@@ -139,7 +139,7 @@ mod tests {
         let run = fs::metadata(at.join("a/run")).unwrap();
         assert_eq!((run.mode() & 0o7777, run.mtime()), (0o750, 1_000_000));
         let inner = fs::metadata(at.join("b")).unwrap();
-        assert_eq!((inner.mode() & 0o7777, inner.mtime()), (0o555, 1_000_000));
+        assert_eq!((inner.mode() & 0o7777, inner.mtime()), (0o711, 1_000_000));
         let single = FileTree { entries: vec![entry("", 0o644, data("x"))] };
         write(&single, &at, None).unwrap();
         assert_eq!(fs::read_to_string(&at).unwrap(), "x");

@@ -252,7 +252,7 @@ mod tests {
             assert_eq!((read(&mapped), hashes.find(&identity(&mapped))), (first, None));
         }
         if !has_reliable_ctime(&own).unwrap() {
-            return;
+            return shoal_prereq::skip("the temporary directory has no reliable ctime");
         }
         assert_eq!((read(&own), hashes.find(&identity(&own))), (first, Some(first)));
         let times = fs::metadata(&path).unwrap().modified().unwrap();

@@ -193,7 +193,7 @@ mod tests {
     /// Containers are not available in this crate, so the test holds an overlay file open itself.
     #[tokio::test]
     async fn copies_layer_with_open_files_or_sockets() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

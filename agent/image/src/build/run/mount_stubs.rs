@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn inherited_acl_is_not_a_change() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let upper = tempfile::tempdir().unwrap();
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn removes_only_mount_stubs() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn keeps_opaque_directory() {
-        if !rustix::process::geteuid().is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let dir = tempfile::tempdir().unwrap();

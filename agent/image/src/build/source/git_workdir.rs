@@ -183,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn cleanup_spares_process_in_same_named_dir() {
-        if !is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let parent = tempfile::tempdir().unwrap();
@@ -199,7 +199,7 @@ mod tests {
 
     #[tokio::test]
     async fn git_has_private_tmp_and_cannot_replace_its_dir() {
-        if !is_root() {
+        if shoal_prereq::lacks_root() {
             return;
         }
         let parent = tempfile::tempdir().unwrap();

@@ -7,18 +7,6 @@ use tempfile::TempDir;
 use super::*;
 use crate::layer::pack_trusted;
 
-/// Returns whether the test runs as root, which owners, devices and overlay xattrs require.
-#[allow(clippy::print_stdout)]
-fn root() -> bool {
-    let is_root = rustix::process::geteuid().is_root();
-    if !is_root {
-        let required = std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_some_and(|v| v == "1");
-        assert!(!required, "this test needs root");
-        println!("SKIPPED: needs root");
-    }
-    is_root
-}
-
 /// An archive builder that accepts the unsafe names that `tar::Builder` rejects.
 #[derive(Default)]
 struct Raw(Vec<u8>);
@@ -114,7 +102,7 @@ fn is_whiteout(dir: &TempDir, path: &str) -> bool {
 
 #[test]
 fn extracts_all_file_types_with_metadata() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let mut header = tar::Header::new_gnu();
@@ -160,7 +148,7 @@ fn extracts_all_file_types_with_metadata() {
 
 #[test]
 fn host_devices_are_neutralized_and_restored_when_packed() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let mut disk = tar::Header::new_gnu();
@@ -186,7 +174,7 @@ fn host_devices_are_neutralized_and_restored_when_packed() {
 
 #[test]
 fn capabilities_survive_and_overlay_attributes_do_not() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let capability = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -205,7 +193,7 @@ fn capabilities_survive_and_overlay_attributes_do_not() {
 
 #[test]
 fn extracted_files_do_not_inherit_default_acl() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     // Version 2, followed by tag, permissions and ID for the owner, user 1234, the group, the mask
@@ -225,7 +213,7 @@ fn extracted_files_do_not_inherit_default_acl() {
 
 #[test]
 fn converts_whiteouts_to_overlayfs_format() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let dir = Raw::default()
@@ -254,7 +242,7 @@ fn converts_whiteouts_to_overlayfs_format() {
 
 #[test]
 fn links_cannot_escape_layer() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     // Without confinement, each of these would overwrite or link the file next to the layer.
@@ -289,7 +277,7 @@ fn links_cannot_escape_layer() {
 
 #[test]
 fn limits_symlink_resolution_time() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let mut archive = Raw::default().dir("d").dir("l39");
@@ -306,6 +294,9 @@ fn limits_symlink_resolution_time() {
 
 #[test]
 fn hard_link_to_symlink_does_not_follow_it() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let dir =
         Raw::default().symlink("a", "../victim").hard_link("b", "a").file("b", "x").unpacked();
     assert!(stat(&dir, "a").is_symlink());
@@ -314,6 +305,9 @@ fn hard_link_to_symlink_does_not_follow_it() {
 
 #[test]
 fn a_later_entry_replaces_an_earlier_one() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let dir = Raw::default()
         .file("a", "old")
         .file("a", "new")
@@ -340,6 +334,9 @@ fn a_later_entry_replaces_an_earlier_one() {
 
 #[test]
 fn reads_gnu_pax_and_v7_headers() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let long = format!("{}/{}", "d".repeat(150), "f".repeat(200));
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -365,6 +362,9 @@ fn reads_gnu_pax_and_v7_headers() {
 
 #[test]
 fn holes_stay_holes() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let mut old = tar::Header::new_gnu();
     old.set_path("old").unwrap();
     old.set_entry_type(tar::EntryType::GNUSparse);
@@ -399,6 +399,9 @@ fn holes_stay_holes() {
 
 #[test]
 fn preserves_length_of_files_with_zero_pages() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     for data in [
         vec![0; 3 * PAGE],
         [&[b'x'; PAGE][..], &[0; PAGE]].concat(),
@@ -436,6 +439,9 @@ fn damaged_archives_are_refused() {
 
 #[test]
 fn accepts_missing_end_marker_and_trailing_data() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let mut bytes = Raw::default().file("a", "x").0;
     assert_eq!(read(&Raw(bytes.clone()).unpacked(), "a"), "x");
     bytes.extend_from_slice(&[0; 1024]);
@@ -490,7 +496,7 @@ proptest! {
 
 #[test]
 fn accepts_nameless_entry_and_missing_final_padding() {
-    if !root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let cut = |length: usize| {

@@ -198,16 +198,12 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     seen
 }
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn pack_and_extract_round_trip(all in proptest::collection::vec(entry_spec(), 0..25)) {
-        if !is_root() {
+        if shoal_prereq::lacks_root() {
             return Ok(());
         }
         let dir = tempfile::tempdir().unwrap();
@@ -224,7 +220,7 @@ proptest! {
 
 #[test]
 fn omits_excluded_paths_and_rejects_unrepresentable_entries() {
-    if !is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

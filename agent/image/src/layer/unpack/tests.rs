@@ -69,6 +69,9 @@ fn expected(blob: &[u8], tar: &[u8]) -> Expected {
 
 #[test]
 fn every_compression_gives_the_same_layer_and_keeps_its_own_blob() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let data = noise(3 << 20);
     let tar = archive(&data);
     let skippable =
@@ -116,6 +119,9 @@ fn lengths_are_checked() {
 
 #[test]
 fn rejects_diff_id_mismatch() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let tar = archive(b"x");
     let wrong = Expected { diff_id: Some(Digest::of(b"other")), ..expected(&tar, &tar) };
     let (result, _dir) = run(&tar, 600, true, wrong);
@@ -151,6 +157,9 @@ fn invalid_data_with_valid_digest_reports_cause() {
 
 #[test]
 fn computes_digests_when_none_are_expected() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     let tar = archive(b"x");
     let blob = gzip(&tar);
     let unpacked = run(&blob, 100, true, Expected::default()).0.unwrap();

@@ -329,7 +329,7 @@ mod tests {
         fs::create_dir(&to).unwrap();
         let program = from.join("sub/program");
         fs::write(&program, "").unwrap();
-        if rustix::process::geteuid().is_root() {
+        if !shoal_prereq::lacks_root() {
             // CAP_DAC_OVERRIDE with the effective bit (capabilities(7), "File capability extended
             // attribute versioning").
             let value = [0x0200_0001_u32, 1 << 1, 0, 0, 0].map(u32::to_le_bytes).concat();

@@ -131,7 +131,7 @@ fn replaces_files_atomically() {
 
 #[test]
 fn archive_mode_preserves_owners() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
@@ -234,7 +234,7 @@ fn drops_devices_and_setid_bits() {
 
 #[test]
 fn fuzz_copies_out_of_containers() {
-    if !rustix::process::geteuid().is_root() {
+    if shoal_prereq::lacks_root() {
         return;
     }
     shoal_fuzz::fuzz(&archives::target(shoal_fuzz::test!()), |bytes| {
