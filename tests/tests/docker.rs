@@ -1,58 +1,65 @@
 //! Differential CLI tests that run the same shell commands against Docker and Shoal. Any difference
 //! in exit code or stdout fails, unless `docker/expected.txt` lists the case with a reason.
 //!
-//! To add a case, put its name and commands in `docker/cases.txt`. Helpers are in `docker/case.sh`.
-//! A case should print observed behavior, not message wording or values that vary between runs,
-//! such as IDs.
+//! To add a case, put its name and commands in `docker/cases.txt`, and record Docker's answer with
+//! `make docker-answers`. Helpers are in `docker/case.sh`. A case should print observed behavior,
+//! not message wording or values that vary between runs or hosts, such as IDs. Cases whose names
+//! start with `cgroups` depend on the host, so they have no recorded answer and run on Docker too.
 //!
-//! - `SHOAL_DOCKER_CASES`: runs only cases whose names contain one of these words. If set, a
-//!   missing Docker fails the test instead of skipping it.
-//! - `SHOAL_DOCKER_ANSWERS`: a file that caches Docker's results. Cases that depend on cgroups are
-//!   always rerun.
+//! `SHOAL_DOCKER_CASES` selects the cases whose names contain one of its words.
 
+#![allow(clippy::print_stderr)] // Prints the log of the agent.
+
+mod answers;
 pub(crate) mod engine;
-mod recorded_output;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
-
+use answers::Answers;
 use engine::{CaseResult, Docker, Engine};
-use parking_lot::Mutex;
-use recorded_output::ResultCache;
+use shoal_prereq::{lacks_program, program};
 use shoal_tests::{Agent, serial_guard, skip};
 
 /// A test case's name and shell commands.
 type Case = (&'static str, &'static str);
 
-/// Maximum number of engines of each kind. Cases reuse names and ports, so each engine runs one
-/// case at a time, mostly waiting.
-const MAX_ENGINES: usize = 2;
-/// Number of cases that justifies starting another engine.
-const CASES_PER_ENGINE: usize = 10;
-/// Maximum retries when Docker returns an unexpected result.
+/// Number of tests that share the recorded cases. Cases reuse names and ports, so each test runs
+/// one case at a time on its own agent.
+const PARTS: usize = 6;
+/// Maximum retries when Docker returns an unexpected result. Docker has races and nondeterministic
+/// ordering. Shoal gets no retries, because its races are bugs.
 const MAX_DOCKER_RETRIES: usize = 2;
-/// Number of slowest cases to report.
-const SLOWEST_COUNT: usize = 5;
 const CASES: &str = include_str!("docker/cases.txt");
 const EXPECTED: &str = include_str!("docker/expected.txt");
 
-fn cases() -> Vec<Case> {
-    let words = std::env::var("SHOAL_DOCKER_CASES").unwrap_or_default();
-    let is_wanted = |name: &str| {
-        words.trim().is_empty() || words.split_whitespace().any(|word| name.contains(word))
-    };
-    let all = CASES.split("\n# ").skip(1).map(|case| case.split_once('\n').unwrap());
-    all.filter(|(name, _)| is_wanted(name)).collect()
+fn all_cases() -> Vec<Case> {
+    CASES.split("\n# ").skip(1).map(|case| case.split_once('\n').unwrap()).collect()
 }
 
-fn engine_count(cases: &[Case]) -> usize {
-    cases.len().div_ceil(CASES_PER_ENGINE).min(MAX_ENGINES)
+fn selected_cases() -> impl Iterator<Item = Case> {
+    let words = std::env::var("SHOAL_DOCKER_CASES").unwrap_or_default();
+    let mut cases = all_cases();
+    if !words.trim().is_empty() {
+        cases.retain(|(name, _)| words.split_whitespace().any(|word| name.contains(word)));
+    }
+    assert!(!cases.is_empty(), "no case matches SHOAL_DOCKER_CASES");
+    cases.into_iter()
+}
+
+fn depends_on_host((name, _): &Case) -> bool {
+    name.starts_with("cgroups")
 }
 
 fn engine_of(agent: &Agent) -> Engine {
     let ctl = shoal_tests::binary("ctl").display().to_string();
     let command = format!("{ctl} --host unix://{}", agent.socket().display());
     Engine::new(&agent.dir().join("cases"), &command)
+}
+
+/// Starts an agent, and returns it with the path of a rootfs archive.
+fn start_agent() -> (Agent, String) {
+    let agent = Agent::start();
+    agent.import_busybox();
+    let root = agent.dir().join("busybox.tar").display().to_string();
+    (agent, root)
 }
 
 /// Imports the rootfs archive as several images with different configurations.
@@ -65,137 +72,178 @@ fn import(engine: &Engine, root: &str) {
     assert_eq!(imported.code, Some(0), "{imported:?}");
 }
 
-/// Distributes the cases across `engines` and returns the results in case order.
-fn run_cases(engines: &[Engine], cases: &[Case]) -> Vec<CaseResult> {
-    let next = AtomicUsize::new(0);
-    let results = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for engine in engines {
-            let (next, results) = (&next, &results);
-            scope.spawn(move || {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    let Some((name, commands)) = cases.get(number) else { return };
-                    let result = engine.run_case(name, commands);
-                    results.lock().insert(number, result);
-                }
-            });
-        }
-    });
-    results.into_inner().into_values().collect()
+/// Runs a case on Docker, and retries while the result is not the expected one.
+fn ask_docker(
+    docker: &Engine,
+    case: Case,
+    is_expected: impl Fn(&CaseResult) -> bool,
+) -> CaseResult {
+    let mut results = std::iter::repeat_with(|| docker.run_case(case.0, case.1));
+    let expected = results.by_ref().take(MAX_DOCKER_RETRIES).find(is_expected);
+    expected.or_else(|| results.next()).unwrap()
 }
 
-#[test]
-fn cli_matches_docker() {
-    let _permit = serial_guard();
-    if skip() {
-        return;
+/// Returns why the two results of a case fail the comparison, if they do.
+fn problem(name: &str, docker: &CaseResult, shoal: &CaseResult) -> Option<&'static str> {
+    match (docker.matches(shoal), EXPECTED.lines().any(|line| line == name)) {
+        _ if shoal.is_shell_error() => Some("invalid shell commands"),
+        (true, true) => Some("now matches Docker; remove it from expected.txt"),
+        (false, false) => Some("differs"),
+        (true, false) | (false, true) => None,
     }
-    let (cases, mut cache) = (cases(), ResultCache::open());
-    assert!(!cases.is_empty(), "no case matches SHOAL_DOCKER_CASES");
-    let uncached: Vec<Case> =
-        cases.iter().filter(|case| cache.get(case).is_none()).copied().collect();
-    let daemons: Option<Vec<Docker>> =
-        (0..engine_count(&uncached)).map(|_| Docker::start()).collect();
-    let Some(daemons) = daemons else { return };
-    let agents: Vec<Agent> = (0..engine_count(&cases)).map(|_| Agent::start()).collect();
-    agents[0].import_busybox();
-    let root = agents[0].dir().join("busybox.tar").display().to_string();
-    let shoal = agents.iter().map(engine_of);
-    let engines = [daemons.iter().map(Docker::engine).collect(), shoal.collect::<Vec<_>>()];
-    engines.iter().flatten().for_each(|engine| import(engine, &root));
-    let [docker, shoal] = std::thread::scope(|scope| {
-        let [docker, shoal] = &engines;
-        let runs = [(docker, &uncached), (shoal, &cases)];
-        let runs = runs.map(|(engines, cases)| scope.spawn(move || run_cases(engines, cases)));
-        runs.map(|results| results.join().unwrap())
-    });
-    let mut docker = docker.into_iter();
-    let mut docker: Vec<CaseResult> = cases
-        .iter()
-        .map(|case| cache.get(case).or_else(|| docker.next()).expect("every uncached case was run"))
-        .collect();
-    let expected: BTreeSet<&str> = EXPECTED.lines().filter(|line| !line.starts_with('#')).collect();
-    // Retry Docker, which has races and nondeterministic ordering. Shoal gets no retries, because
-    // its races are bugs.
-    for (((name, commands), docker), shoal) in cases.iter().zip(&mut docker).zip(&shoal) {
-        for engine in engines[0].iter().cycle().take(MAX_DOCKER_RETRIES) {
-            if docker.matches(shoal) == expected.contains(name) {
-                eprintln!("--- {name}: retrying on Docker after result {docker}");
-                *docker = engine.run_case(name, commands);
-            }
+}
+
+/// Runs the cases on Shoal, and compares each result with that of `live`, or else with the recorded
+/// answer.
+fn compare(cases: &[Case], live: Option<&Engine>) {
+    let answers = Answers::committed();
+    let (agent, root) = start_agent();
+    let engine = engine_of(&agent);
+    live.into_iter().chain([&engine]).for_each(|engine| import(engine, &root));
+    let mut failures = String::new();
+    for &case @ (name, commands) in cases {
+        let shoal = engine.run_case(name, commands);
+        let docker = match live {
+            Some(live) => ask_docker(live, case, |docker| problem(name, docker, &shoal).is_none()),
+            None => answers.get(&case).expect("run \"make docker-answers\" to record the case"),
+        };
+        if let Some(problem) = problem(name, &docker, &shoal) {
+            failures +=
+                &format!("--- {name}: {problem}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
         }
     }
-    cases.iter().zip(&docker).for_each(|(case, result)| cache.add(case, result));
-    cache.save();
-    eprint!("{}", slowest(&cases, &docker, &shoal));
-    let mut failures = String::new();
-    for (((name, commands), docker), shoal) in cases.into_iter().zip(docker).zip(shoal) {
-        let is_same = docker.matches(&shoal);
-        let problem = match (is_same, expected.contains(name)) {
-            _ if shoal.is_shell_error() => "invalid shell commands",
-            (true, true) => "now matches Docker; remove it from expected.txt",
-            (false, false) => "differs",
-            (true, false) | (false, true) => continue,
-        };
-        failures +=
-            &format!("--- {name}: {problem}\n{commands}\nDocker: {docker}\nShoal: {shoal}\n");
-    }
-    // Stop the agents before asserting, so that their logs do not bury the failed cases.
-    for log in agents.into_iter().map(|agent| agent.log()) {
-        log.lines().filter(|line| !line.contains(" INFO ")).for_each(|line| eprintln!("{line}"));
-    }
+    // Stop the agent before asserting, so that its log does not bury the failed cases.
+    agent
+        .log()
+        .lines()
+        .filter(|line| !line.contains(" INFO "))
+        .for_each(|line| eprintln!("{line}"));
+    drop(agent);
     assert!(failures.is_empty(), "{failures}");
 }
 
-/// Also covers Podman and skopeo if they are installed.
-#[test]
-fn image_archives_round_trip_through_other_engines() {
+fn compare_part(part: usize) {
     let _permit = serial_guard();
     if skip() {
         return;
     }
+    let cases = selected_cases().filter(|case| !depends_on_host(case));
+    let cases: Vec<Case> = cases.skip(part).step_by(PARTS).collect();
+    if cases.is_empty() {
+        return shoal_prereq::skip("SHOAL_DOCKER_CASES selects none of its cases");
+    }
+    compare(&cases, None);
+}
+
+macro_rules! parts {
+    ($($name:ident: $part:literal),*) => {
+        const _: () = assert!([$($part),*].len() == PARTS);
+        $(#[test]
+        fn $name() {
+            compare_part($part);
+        })*
+    };
+}
+
+parts!(
+    cli_matches_docker_0: 0, cli_matches_docker_1: 1, cli_matches_docker_2: 2,
+    cli_matches_docker_3: 3, cli_matches_docker_4: 4, cli_matches_docker_5: 5
+);
+
+#[test]
+fn cli_matches_docker_on_cgroups() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let cases: Vec<Case> = selected_cases().filter(depends_on_host).collect();
+    if cases.is_empty() {
+        return shoal_prereq::skip("SHOAL_DOCKER_CASES selects none of its cases");
+    }
     let Some(docker) = Docker::start() else { return };
-    let agent = Agent::start();
-    agent.import_busybox();
-    let script = include_str!("docker/archives.sh");
+    compare(&cases, Some(&docker.engine()));
+}
+
+#[test]
+fn every_case_has_a_recorded_answer() {
+    let (answers, mut missing) = (Answers::committed(), all_cases());
+    missing.retain(|case| !depends_on_host(case) && answers.get(case).is_none());
+    let names: Vec<&str> = missing.iter().map(|(name, _)| *name).collect();
+    assert!(names.is_empty(), "run \"make docker-answers\" to record these cases: {names:#?}");
+}
+
+/// Rewrites `answers.json`, and fails if Docker now answers an unchanged case differently.
+#[test]
+#[ignore = "make docker-answers"]
+fn recorded_answers_are_current() {
+    let _permit = serial_guard();
+    let docker = Docker::start().expect("Docker is required to record its answers");
+    let (engine, (_agent, root)) = (docker.engine(), start_agent());
+    import(&engine, &root);
+    let (mut answers, mut changed) = (Answers::committed(), Vec::new());
+    for case in selected_cases().filter(|case| !depends_on_host(case)) {
+        let old = answers.get(&case);
+        let is_same = |new: &CaseResult| old.as_ref().is_none_or(|old| old.matches(new));
+        let new = ask_docker(&engine, case, is_same);
+        changed.extend((!is_same(&new)).then_some(case.0));
+        answers.set(&case, &new);
+    }
+    answers.save(&all_cases());
+    assert!(changed.is_empty(), "review the new answers to these cases in git: {changed:#?}");
+}
+
+#[test]
+fn image_archives_round_trip_through_other_engines() {
+    let _permit = serial_guard();
+    if skip() || lacks_program("podman") || lacks_program("skopeo") {
+        return;
+    }
+    let Some(daemon) = Docker::start() else { return };
+    let (agent, _) = start_agent();
+    let (docker, podman, skopeo) =
+        (daemon.engine().program(), program("podman"), program("skopeo"));
+    let programs = format!("D={} PODMAN={podman} SKOPEO={skopeo}", docker.display());
     let done =
-        engine_of(&agent).run(&format!("D={}\n{script}", docker.engine().program().display()));
+        engine_of(&agent).run(&format!("{programs}\n{}", include_str!("docker/archives.sh")));
     assert_eq!(done.code, Some(0), "{done}");
 }
 
-/// Checks Shoal against the recorded results, and the recorded results against BuildKit.
+/// Runs the sequences in `rebuilds.sh`, which contain BuildKit's results.
+fn rebuild(engine: &Engine, root: &str) {
+    engine.run(&format!("$X import {root} busybox"));
+    let mut parts = include_str!("docker/rebuilds.sh").split("\n## ");
+    let helpers = parts.next().unwrap();
+    for sequence in parts {
+        let done = engine.run(&format!("{helpers}\n# {sequence}"));
+        assert_eq!(done.code, Some(0), "{sequence}\n{done}");
+    }
+}
+
 #[test]
 fn rebuilds_match_buildkit() {
     let _permit = serial_guard();
     if skip() {
         return;
     }
-    let (agent, docker) = (Agent::start(), Docker::start());
-    agent.import_busybox();
-    let root = agent.dir().join("busybox.tar");
-    let rebuild = |engine: Engine| {
-        engine.run(&format!("$X import {} busybox", root.display()));
-        let mut parts = include_str!("docker/rebuilds.sh").split("\n## ");
-        let helpers = parts.next().unwrap();
-        for sequence in parts {
-            let done = engine.run(&format!("{helpers}\n# {sequence}"));
-            assert_eq!(done.code, Some(0), "{}: {sequence}\n{done}", engine.program().display());
-        }
-    };
-    std::thread::scope(|scope| {
-        for engine in docker.iter().map(Docker::engine).chain([engine_of(&agent)]) {
-            scope.spawn(|| rebuild(engine));
-        }
-    });
+    let (agent, root) = start_agent();
+    rebuild(&engine_of(&agent), &root);
 }
 
-/// Runs only under `make dockerfiles`, which prepares the base images and packages.
 #[test]
+#[ignore = "make docker-answers"]
+fn recorded_rebuilds_are_current() {
+    let _permit = serial_guard();
+    let docker = Docker::start().expect("Docker is required to verify its answers");
+    let (_agent, root) = start_agent();
+    rebuild(&docker.engine(), &root);
+}
+
+#[test]
+#[ignore = "make dockerfiles"]
 fn projects_build_identically_across_engines() {
     const MIRROR: &str = "203.0.113.9";
     let _permit = serial_guard();
-    let Ok(fixtures) = std::env::var("SHOAL_DOCKERFILES") else { return };
+    let fixtures = std::env::var("SHOAL_DOCKERFILES").expect("run make dockerfiles");
     let (agent, docker) =
         (Agent::start(), Docker::start().expect("Docker is required for this comparison"));
     let (mirror, served) = (format!("{MIRROR}:8000"), format!("{fixtures}/mirror"));
@@ -204,8 +252,9 @@ fn projects_build_identically_across_engines() {
         [&agent.host, &docker.host].map(|host| host.start_off_subnet(MIRROR, "busybox", &serve));
     let dir = tempfile::Builder::new().prefix("shoal-podman-").tempdir().unwrap();
     let podman = format!(
-        "podman --root {0}/root --runroot {0}/run --tmpdir {0}/tmp --storage-driver overlay --events-backend none --cgroup-manager cgroupfs",
-        dir.path().display()
+        "{1} --root {0}/root --runroot {0}/run --tmpdir {0}/tmp --storage-driver overlay --events-backend none --cgroup-manager cgroupfs",
+        dir.path().display(),
+        program("podman")
     );
     let projects = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/projects");
     // A separate mount namespace cleans up Podman's mounts on exit.
@@ -219,13 +268,4 @@ fn projects_build_identically_across_engines() {
         ("MIRROR", &mirror),
     ]);
     assert!(compare.status().unwrap().success(), "see above");
-}
-
-/// Lists the slowest cases, to help keep the suite under two minutes.
-fn slowest(cases: &[Case], docker: &[CaseResult], shoal: &[CaseResult]) -> String {
-    let took = docker.iter().zip(shoal).map(|(docker, shoal)| docker.duration.max(shoal.duration));
-    let mut took: Vec<_> = took.zip(cases).map(|(took, (name, _))| (took, *name)).collect();
-    took.sort();
-    let slowest = took.iter().rev().take(SLOWEST_COUNT);
-    slowest.map(|(took, name)| format!("{:.1} s: {name}\n", took.as_secs_f32())).collect()
 }

@@ -1,4 +1,4 @@
-# Round-trips image and container archives between Shoal ($X) and Docker ($D), skopeo and podman.
+# Round-trips image and container archives between Shoal ($X) and Docker ($D), $SKOPEO and $PODMAN.
 set -eux -o pipefail
 $X run --name n1 busybox sh -c 'echo text >/f; ln /f /g; chown 7:8 /f; rm /etc/group'
 $X commit n1 own:1
@@ -26,15 +26,14 @@ $D export "$($D create flat:1 true)" | $X import - flat:2
 is_whole $X flat:2
 
 name=docker.io/library/own:1
+# Podman needs a signature policy, and the host may have none.
+mkdir -p ~/.config/containers
+echo '{"default": [{"type": "insecureAcceptAnything"}]}' >~/.config/containers/policy.json
+podman=("$PODMAN" --root "$PWD/root" --runroot "$PWD/run" --tmpdir "$PWD/tmp" --storage-driver vfs --events-backend none --cgroup-manager cgroupfs)
 for format in docker-archive oci-archive; do
-    if command -v skopeo; then
-        skopeo --insecure-policy copy -q "$format:own.tar" "$format:skopeo-$format.tar:$name"
-        back "skopeo-$format.tar"
-    fi
-    if command -v podman; then
-        podman=(podman --root "$PWD/root" --runroot "$PWD/run" --tmpdir "$PWD/tmp" --storage-driver vfs --events-backend none --cgroup-manager cgroupfs)
-        "${podman[@]}" load -q -i own.tar
-        "${podman[@]}" save -q --format $format -o "podman-$format.tar" $name
-        back "podman-$format.tar"
-    fi
+    "$SKOPEO" --insecure-policy copy -q "$format:own.tar" "$format:skopeo-$format.tar:$name"
+    back "skopeo-$format.tar"
+    "${podman[@]}" load -q -i own.tar
+    "${podman[@]}" save -q --format $format -o "podman-$format.tar" $name
+    back "podman-$format.tar"
 done

@@ -1,7 +1,5 @@
 //! Runs shell commands against the Docker or Shoal CLI.
 
-#![allow(clippy::print_stderr)] // Prints the reason for a skip.
-
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use shoal_prereq::{lacks_program, program};
 use shoal_tests::{Host, timeout_multiplier};
 
 const HELPERS: &str = include_str!("case.sh");
@@ -20,13 +19,12 @@ const CONTAINERD_CONFIG: &str = "version = 2\ndisabled_plugins = [\"io.container
 /// Time to wait for dockerd to respond after starting.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The exit code, output and duration of a test case.
+/// The exit code and output of a test case.
 #[derive(Debug)]
 pub(super) struct CaseResult {
     pub(super) code: Option<i32>,
     pub(super) out: String,
     err: String,
-    pub(super) duration: Duration,
 }
 
 impl CaseResult {
@@ -41,9 +39,9 @@ impl CaseResult {
         self.err.contains("syntax error") || self.err.contains("command not found")
     }
 
-    /// Creates a result from cached values.
-    pub(super) fn cached(code: i32, out: String) -> Self {
-        Self { code: Some(code), out, err: String::new(), duration: Duration::ZERO }
+    /// Creates a result from recorded values.
+    pub(super) fn recorded(code: i32, out: String) -> Self {
+        Self { code: Some(code), out, err: String::new() }
     }
 }
 
@@ -79,12 +77,11 @@ impl Engine {
         let _ = fs::remove_dir_all(&dir);
         fs::create_dir_all(&dir).unwrap();
         let limit = (CASE_TIMEOUT_SECS * timeout_multiplier()).to_string();
-        let begun = Instant::now();
         let output = Command::new("timeout")
             .args(["-s", "KILL", &limit, "bash", "-c", &format!("{HELPERS}\n{commands}")])
             .current_dir(dir)
             .env("X", self.program())
-            .envs([("LANG", "C.UTF-8"), ("NO_COLOR", "1")])
+            .envs([("LANG", "C.UTF-8"), ("NO_COLOR", "1"), ("TZ", "UTC")])
             .env("HOME", home)
             .stdin(Stdio::null())
             .output()
@@ -93,18 +90,19 @@ impl Engine {
             code: output.status.code(),
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
             err: String::from_utf8_lossy(&output.stderr).into_owned(),
-            duration: begun.elapsed(),
         }
     }
 
     /// Runs a case and removes the resources it leaves behind.
     pub(super) fn run_case(&self, name: &str, commands: &str) -> CaseResult {
+        let begun = Instant::now();
         let result = self.run(commands);
-        self.run("tidy");
-        if timeout_multiplier() > 1 {
-            // Print progress on slow, emulated machines.
-            eprintln!("{:.0} s: {name} ({})", result.duration.as_secs_f32(), self.dir.display());
-        }
+        // Each listing starts a client, so look only for what the case can have created.
+        let mentions = |words: &[&str]| words.iter().any(|word| commands.contains(word));
+        let volumes = mentions(&["volume", "VOLUME", " -v", "--mount", " app"]);
+        let networks = mentions(&["network create"]);
+        self.run(&format!("tidy {volumes} {networks}"));
+        eprintln!("{:.1} s: {name} ({})", begun.elapsed().as_secs_f32(), self.dir.display());
         result
     }
 }
@@ -119,13 +117,12 @@ pub(crate) struct Docker {
 }
 
 impl Docker {
-    /// Starts the daemon, or prints a reason and returns `None` if Docker is unavailable. See
-    /// [`super`] for when this is a failure.
+    /// Starts the daemon, or returns `None` if the test is skipped for lack of Docker.
     pub(crate) fn start() -> Option<Self> {
-        let programs = ["/usr/bin/docker", "/usr/sbin/dockerd"];
-        if let Some(missing) = programs.iter().find(|path| !Path::new(path).exists()) {
-            return unavailable(&format!("{missing} not found; install the docker.io package"));
+        if ["docker", "dockerd", "containerd"].into_iter().any(lacks_program) {
+            return None;
         }
+        let [dockerd, containerd] = ["dockerd", "containerd"].map(program);
         let host = Host::new();
         let dir = tempfile::Builder::new().prefix("shoal-docker-").tempdir().unwrap();
         let cgroup = dir.path().file_name().unwrap_or_default().display().to_string();
@@ -134,9 +131,9 @@ impl Docker {
         // because dockerd waits only 15 seconds for one that it manages.
         let script = format!(
             "mount --make-rshared / && mount -t tmpfs none /run || exit
-             containerd --config {0}/containerd.toml --root {0}/containerd --state {0}/state --address {0}/containerd.sock &
+             {containerd} --config {0}/containerd.toml --root {0}/containerd --state {0}/state --address {0}/containerd.sock &
              echo $! >{0}/containerd.pid
-             exec dockerd --data-root {0}/data --exec-root {0}/exec --containerd {0}/containerd.sock \
+             exec {dockerd} --data-root {0}/data --exec-root {0}/exec --containerd {0}/containerd.sock \
              --pidfile {0}/pid --host unix://{0}/docker.sock --log-level error \
              --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent /{cgroup}",
             dir.path().display()
@@ -150,8 +147,7 @@ impl Docker {
         while docker.engine().run("$X version").code != Some(0) {
             if begun.elapsed() > STARTUP_TIMEOUT * timeout_multiplier() {
                 let log = fs::read_to_string(docker.dir.path().join("log")).unwrap_or_default();
-                let last = log.lines().last().unwrap_or_default();
-                return unavailable(&format!("Docker failed to start: {last}"));
+                panic!("Docker failed to start: {log}");
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -167,20 +163,14 @@ impl Docker {
         let dir = self.dir.path();
         Engine::new(
             &dir.join("cases"),
-            &format!("/usr/bin/docker --host unix://{}/docker.sock", dir.display()),
+            &format!("{} --host unix://{}/docker.sock", program("docker"), dir.display()),
         )
     }
 }
 
-fn unavailable(reason: &str) -> Option<Docker> {
-    assert!(std::env::var_os("SHOAL_DOCKER_CASES").is_none(), "{reason}");
-    eprintln!("SKIPPED: {reason}");
-    None
-}
-
 impl Drop for Docker {
     fn drop(&mut self) {
-        self.engine().run("tidy");
+        self.engine().run("tidy true true");
         let _ = Command::new("kill").arg(self.daemon.id().to_string()).status();
         let _ = self.daemon.wait();
         let containerd = fs::read_to_string(self.dir.path().join("containerd.pid"));
