@@ -10,6 +10,8 @@
 //! - `SHOAL_FUZZ_SECONDS`: how long to run each target
 //! - `SHOAL_FUZZ_SEED`: random seed
 //! - `SHOAL_FUZZ_INPUT`: a single input file to replay
+//! - `SHOAL_FUZZ_EXPORT`: a directory that receives the seeds and the dictionary for AFL++, which
+//!   then runs each of its inputs as a replay (`scripts/fuzz-guided.sh`)
 
 #![allow(clippy::print_stderr, clippy::panic)]
 
@@ -32,6 +34,8 @@ pub use subprocess::{Test, run_isolated, with_limits};
 
 /// Maximum number of inputs kept for mutation. Further inputs replace random entries.
 const MAX_INPUTS: usize = 2000;
+/// Number of generated inputs that AFL++ gets besides the corpus.
+const GENERATED_SEEDS: usize = 50;
 
 /// Configuration of a fuzz target.
 pub struct Target {
@@ -58,6 +62,9 @@ pub struct Target {
 ///
 /// Panics if an input makes `reader` panic, hang or exceed the memory limit.
 pub fn fuzz(target: &Target, mut reader: impl FnMut(&[u8]) -> String) {
+    if let Some(dir) = std::env::var_os("SHOAL_FUZZ_EXPORT") {
+        return export(target, Path::new(&dir)).expect("SHOAL_FUZZ_EXPORT should be writable");
+    }
     let failures_dir = subprocess::scratch().join(target.test.name);
     fs::create_dir_all(&failures_dir).expect("target directory should be writable");
     let current = failures_dir.join("current");
@@ -93,6 +100,12 @@ fn run(
     if let Some(path) = std::env::var_os("SHOAL_FUZZ_INPUT") {
         let input = fs::read(&path).expect("SHOAL_FUZZ_INPUT must name a readable file");
         eprintln!("{}: {}", target.test.name, attempt(&input));
+        // AFL++ cannot repair the checksums that its mutations break.
+        let mut repaired = input.clone();
+        (target.fixup)(&mut repaired);
+        if repaired != input {
+            eprintln!("{}, repaired: {}", target.test.name, attempt(&repaired));
+        }
         return;
     }
     for path in files(failures_dir).iter().filter(|path| *path != current) {
@@ -130,6 +143,21 @@ fn run(
         }
     }
     eprintln!("{}: {count} inputs, {} distinct results", target.test.name, known.len());
+}
+
+/// Writes the corpus and generated inputs to `dir/seeds`, and the words to `dir/dictionary`.
+fn export(target: &Target, dir: &Path) -> std::io::Result<()> {
+    let mut random = Random::new(1);
+    let corpus = files(&target.corpus).into_iter().filter_map(|path| fs::read(path).ok());
+    let seeds = corpus.chain((0..GENERATED_SEEDS).map(|_| (target.generate)(&mut random)));
+    let words = target.words.iter().map(|word| word.to_vec());
+    for (name, inputs) in [("seeds", Vec::from_iter(seeds)), ("dictionary", words.collect())] {
+        fs::create_dir_all(dir.join(name))?;
+        for (number, input) in inputs.iter().enumerate() {
+            fs::write(dir.join(name).join(number.to_string()), input)?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads a number from environment variable `name`. Returns `default` if it is unset or invalid.
