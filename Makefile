@@ -1,13 +1,16 @@
 # `make demo` and `make test` install everything they need. `make help` lists the other targets.
 
 .PHONY: help demo demo-down test acceptance field dockerfiles kills escapes test-vm test-package test-upgrade sim fuzz lint docs docs-generate bench proto dashboard screenshots picture package install uninstall
-.PHONY: test-fresh soak release
+.PHONY: check test-all docker-answers test-fresh soak release
 
 help:
 	@echo "make demo          build, start a single-node cluster, deploy the example, show it working"
 	@echo "make demo-down     stop and remove the demo"
-	@echo "make test          run all tests"
+	@echo "make check         run the unit, golden and simulation tests; needs no root and installs nothing"
+	@echo "make test          also run the tests with real agents, clients and the browser"
+	@echo "make test-all      also run the network tests with iptables, the virtual machine and the package test"
 	@echo "make acceptance    run the long scenarios with real databases and clients (ONLY=NAME selects some)"
+	@echo "make docker-answers record Docker's answers for the comparison tests (ONLY=WORD selects cases)"
 	@echo "make field         deploy the third-party compose files and verify the resulting containers"
 	@echo "make dockerfiles   build projects in C, Rust, Python and JavaScript, also with Docker and podman, and compare the images"
 	@echo "make kills         kill pulls, pushes, commits and builds at many moments, and check the store each time"
@@ -18,7 +21,7 @@ help:
 	@echo "make soak          run a database and a web application under faults for MINUTES (30), with SEED"
 	@echo "make test-upgrade  upgrade a loaded five-node cluster (FROM=REV, or a directory with old binaries)"
 	@echo "make sim           run the simulation over SEEDS seeds (1000), from FIRST_SEED on"
-	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each"
+	@echo "make fuzz          fuzz the image, compose, Dockerfile and request parsers for SECONDS_EACH (60) seconds each; GUIDED=1 uses AFL++"
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
 	@echo "make docs          build the documentation site in target/book"
 	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
@@ -38,8 +41,17 @@ demo:
 demo-down:
 	@scripts/demo-down.sh
 
+check:
+	@scripts/test.sh --runs=check
+
 test:
 	@scripts/test.sh
+
+test-all:
+	@scripts/test.sh --runs=tests,iptables,vm,package
+
+docker-answers:
+	@SHOAL_DOCKER_CASES="$(ONLY)" scripts/test.sh --ignored docker::recorded_
 
 acceptance:
 	@scripts/acceptance.sh $(ONLY)

@@ -29,6 +29,8 @@ examples/images/pack.sh target/test-images etcd router
 scripts/test.sh --ignored "${@/#/acceptance::}"
 [ -z "$1" ] || exit 0
 
+make docker-answers
+
 say "running the network tests again with encryption"
 export SHOAL_TEST_ENCRYPTION=on
 scripts/test.sh networking:: port_ranges:: addresses:: ingress::

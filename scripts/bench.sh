@@ -49,13 +49,12 @@ if [ $# -gt 0 ]; then
 fi
 
 need_to_build
-need_rsyslog
-need_sshd
+need_programs
 need_browser
 # Docker decompresses layers with pigz if it finds the program.
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync pigz pigz wrk wrk h2load nghttp2-client openssl openssl python3 python3
-need wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
+need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
 # Under systemd, these packages would start their daemons.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman nginx nginx caddy caddy) ||
     say "some peers are not available"

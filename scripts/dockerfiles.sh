@@ -5,7 +5,7 @@
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
-need debootstrap debootstrap dpkg-scanpackages dpkg-dev python3 python3 dockerd docker.io podman podman
+need debootstrap debootstrap dpkg-scanpackages dpkg-dev python3 python3 podman podman
 made=$PWD/target/dockerfiles
 served=$made/mirror
 address=203.0.113.9:8000
@@ -59,4 +59,4 @@ if ! [ "$made/debian.tar" -nt scripts/dockerfiles.sh ]; then
     (mirror_node)
     mirror_debian gcc libc6-dev make libjansson-dev cargo librust-itoa-dev python3-venv nodejs npm
 fi
-SHOAL_DOCKERFILES=$made scripts/test.sh docker::projects
+SHOAL_DOCKERFILES=$made scripts/test.sh --ignored docker::projects

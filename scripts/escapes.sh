@@ -7,6 +7,7 @@
 # SHOAL_SWAPS: number of path swaps in each race test (10000)
 cd "$(dirname "$0")/.."
 . scripts/common.sh
+. scripts/results.sh
 
 tree=target/weakened
 patches=(tests/weakened/*.patch)
@@ -20,7 +21,7 @@ fi
 # Keep the compiled dependencies between runs, and copy the sources again.
 mkdir -p "$tree"
 find "$tree" -mindepth 1 -maxdepth 1 ! -name target -exec rm -rf {} +
-tar -c --exclude=./target --exclude=./.git . | tar -x -C "$tree"
+tar -c --exclude=./target --exclude=./.git --exclude=node_modules . | tar -x -C "$tree"
 # Restored files have old timestamps. Touch them so that cargo rebuilds them.
 sed -n 's|^+++ b/||p' tests/weakened/*.patch | (cd "$tree" && xargs touch --no-create)
 # Allow only one line of fuzz. With less context, an insertion could apply in the wrong place.
@@ -34,7 +35,9 @@ if [ "${1:-}" = --check ]; then
 fi
 
 need_to_build
-need busybox busybox-static docker-registry docker-registry nft nftables ip iproute2 curl curl
+need busybox busybox-static nft nftables ip iproute2 curl curl
+need_programs
+PATH=$PWD/target/programs/bin:$PATH:/usr/sbin:/sbin
 if ! [ -e "$tree/target/debug" ] && [ -e target/debug/deps ]; then
     say "copying the compiled dependencies"
     built=$tree/target/debug
@@ -50,12 +53,22 @@ cargo build -q -p shoal-agent -p shoal-ctl
 mkdir -p target/test-images
 tests/attacker/build.sh target/test-images
 examples/hello/image.sh >target/test-images/hello.tar
+run_tests_as_root
+export SHOAL_SWAPS=${SHOAL_SWAPS:-10000}
+
+# attack RUN: runs the isolation tests, and reports the passed and the skipped ones separately.
+attack() {
+    local status=0
+    start_results
+    : >"$results/$1.skips"
+    SHOAL_REQUIRE_PRIVILEGED=1 SHOAL_SKIP_LOG=$results/$1.skips \
+        cargo test --workspace --test agents -- --nocapture --skip ::isolation:: isolation:: |
+        tee "$results/log" || status=$?
+    count_log "$1" "$results/log" $status
+    SHOAL_REQUIRE_PRIVILEGED= max_named_skips=1000 report 0
+}
 say "running the attacks on the weakened build: all must succeed"
-triple=$(host_triple | tr 'a-z-' 'A-Z_')
-export SHOAL_REQUIRE_PRIVILEGED=1 SHOAL_SWAPS=${SHOAL_SWAPS:-10000}
-[ "$(id -u)" = 0 ] ||
-    export "CARGO_TARGET_${triple}_RUNNER=sudo --preserve-env=SHOAL_REQUIRE_PRIVILEGED,SHOAL_WEAKENED,SHOAL_SWAPS"
-SHOAL_WEAKENED=$attacks cargo test --workspace --test agents -- --nocapture --skip ::isolation:: isolation::
+SHOAL_WEAKENED=$attacks attack weakened
 [ "$attacks" = all ] || exit 0
 
 say "running the attacks on the real build: all must fail"
@@ -63,4 +76,4 @@ cd - >/dev/null
 cargo build -q -p shoal-agent -p shoal-ctl
 mkdir -p target/test-images
 cp "$tree"/target/test-images/* target/test-images/
-cargo test --workspace --test agents -- --nocapture --skip ::isolation:: isolation::
+attack real

@@ -30,7 +30,7 @@ all=$(features --workspace --edges normal,build,dev)
 twice=$(comm -23 - <(echo "$all") <<<"$programs")
 [ -z "$twice" ] || fail "the tests enable extra features of these crates; enable them in agent/Cargo.toml too: $twice"
 say "cargo deny"
-cargo_tool deny 0.20.2 || {
+cargo_tool deny "$deny_version" || {
     say "building cargo-deny (some minutes, once)"
     cargo install -q --locked --root target/tools cargo-deny && mv target/tools/bin/cargo-deny target/tools/
 }

@@ -10,15 +10,18 @@ need debootstrap debootstrap dpkg-deb dpkg busybox busybox-static ip iproute2 ns
 export PROFILE=${PROFILE:-dev}
 work=$PWD/target/package-test
 base=$work/debian root=$work/root
-mkdir -p "$work"
 
-if ! [ -e "$base/complete" ]; then
-    debian "$base" --include=systemd,nftables,openssh-server
-    as_root touch "$base/complete"
-fi
+need_package_test_root
 say "packing two versions"
 old=$(VERSION=1.0.0 scripts/package.sh | sed -n 's/^==> \(.*\.deb\)/\1/p')
-new=$(VERSION=1.0.1 scripts/package.sh | sed -n 's/^==> \(.*\.deb\)/\1/p')
+# The new version differs only in its control file, so the programs are staged and compressed once.
+new=$work/new.deb control=$(ar t "$old" | grep ^control)
+rm -rf "$work/control"
+dpkg-deb --control "$old" "$work/control"
+sed -i 's/^Version: .*/Version: 1.0.1/' "$work/control/control"
+tar -C "$work/control" --owner=0 --group=0 -caf "$work/$control" .
+cp "$old" "$new"
+ar r "$new" "$work/$control"
 
 as_root rm -rf "$root"
 as_root cp -a --reflink=auto "$base" "$root"

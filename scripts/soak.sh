@@ -16,6 +16,6 @@ export SHOAL_PROFILE=release SHOAL_REQUIRE_PRIVILEGED=1
 export SHOAL_SOAK_SEED=${SEED:-$RANDOM} SHOAL_SOAK_MINUTES=${MINUTES:-30}
 # A step can include crash recovery of the database after a restart backoff.
 export SHOAL_TEST_TIMEOUT_FACTOR=${SHOAL_TEST_TIMEOUT_FACTOR:-3}
-[ "$(id -u)" = 0 ] || export "CARGO_TARGET_$(host_triple | tr 'a-z-' 'A-Z_')_RUNNER=sudo --preserve-env"
+run_tests_as_root
 cargo test -q --workspace --test agents -- --ignored --nocapture soak:: ||
     fail "the soak test failed; repeat its schedule with: make soak SEED=$SHOAL_SOAK_SEED"

@@ -13,7 +13,7 @@ need python3 python3
 cargo build --profile "$profile" -p shoal-agent -p shoal-ctl
 built=target/${profile/#dev/debug}
 
-install -D -m 755 "$built/agent" "$built/ctl" -t "$dir$prefix/bin"
+install -D -s -m 755 "$built/agent" "$built/ctl" -t "$dir$prefix/bin"
 mkdir -p "$dir${UNITS:-/etc/systemd/system}"
 sed "s|@BIN@|$prefix/bin|" packaging/shoal.service >"$dir${UNITS:-/etc/systemd/system}/shoal.service"
 # The file may later contain a join token.

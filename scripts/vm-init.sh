@@ -110,6 +110,7 @@ if [ $# = 0 ]; then
     network --exact spoofed_frames::drops_forged_checksum_offload lan::ipvlan_attaches_containers_to_vlan
     say "runtime: $(cut -d' ' -f1 /proc/uptime) s"
     example
+    echo "test result: ok. 1 passed; 0 failed; example"
     say "example: $(cut -d' ' -f1 /proc/uptime) s"
 else
     "$@"

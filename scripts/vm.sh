@@ -21,27 +21,11 @@ case ${1:-} in
 package) VM=1 exec scripts/package-test.sh ;;
 *) sed -n '2,/^cd/s/^# \{0,1\}//p' scripts/vm.sh >&2 && exit 2 ;;
 esac
-need qemu-system-x86_64 qemu-system-x86 cpio cpio busybox busybox-static nft nftables ip iproute2 curl curl \
-    apparmor_parser apparmor mke2fs e2fsprogs iptables iptables
-[ "$(uname -m)" = x86_64 ] || fail "the virtual machine tests require an x86_64 host"
+need_vm
 dir=$PWD/target/vm
-packages=$dir/packages
-mkdir -p "$dir"
-
-# Unpack the kernel, the file servers and Docker without installing them, which would start daemons.
-if ! ls "$packages"/boot/vmlinuz-* >/dev/null 2>&1; then
-    say "fetching a kernel"
-    fetch() {
-        as_root apt-get install -y -q --no-install-recommends --download-only -o "Dir::Cache::archives=$dir/deb" \
-            linux-image-cloud-amd64 nfs-kernel-server samba docker.io >"$dir/log" 2>&1
-    }
-    rm -rf "$dir/deb" "$packages"
-    mkdir -p "$dir/deb/partial" "$packages"
-    # The package lists may be missing or stale.
-    fetch || { as_root apt-get update -q >/dev/null && fetch; } || { cat "$dir/log" >&2; fail "cannot download the packages for the virtual machine"; }
-    for package in "$dir"/deb/*.deb; do dpkg -x "$package" "$packages"; done
-fi
-kernel=$(ls "$packages"/boot/vmlinuz-* | tail -1)
+programs=$PWD/target/programs/root
+servers=$dir/servers
+kernel=$(ls "$dir"/kernel/boot/vmlinuz-* | tail -1)
 version=${kernel##*/vmlinuz-}
 
 # Prints the path of a test executable. --workspace selects the same features as `make test`, which
@@ -54,98 +38,91 @@ tests() {
 
 # put PROGRAM DESTINATION: copies a binary and its shared libraries into the image.
 put() {
+    local library place
     cp -L "$1" "$root$2"
-    { LD_LIBRARY_PATH=$(printf "$packages%s:" /{usr/,}lib/x86_64-linux-gnu{,/samba}) ldd "$1" 2>/dev/null || true; } |
+    { LD_LIBRARY_PATH=$(library_path "$programs"):$(library_path "$servers"):$(library_path "$servers")/samba ldd "$1" 2>/dev/null || true; } |
         sed -n 's|^[^/]*\(/[^ ]*\).*|\1|p' | while read -r library; do
-        mkdir -p "$root$(dirname "${library#"$packages"}")"
-        cp -Ln "$library" "$root${library#"$packages"}" 2>/dev/null || true
+        place=${library#"$programs"} && place=$root${place#"$servers"}
+        [ -e "$place" ] || install -D "$library" "$place"
     done
 }
 
-# ask_docker TEST_BINARY FILTER...: records Docker's results on the host for the cases that do not
-# depend on cgroups. That takes two minutes instead of an hour under emulation. Without Docker on
-# the host, all cases run in the virtual machine.
-ask_docker() {
-    rm -f "$answers"
-    if [ "${*:2}" = cgroups ] || ! command -v dockerd >/dev/null; then return; fi
-    say "recording Docker's results on the host"
-    as_root env SHOAL_DOCKER_ANSWERS="$answers" SHOAL_DOCKER_CASES="${*:2}" "$1" docker::cli_matches ||
-        say "the comparison with Docker already fails on the host, possibly because of a timeout"
+# put_programs NAME...: copies unpacked or installed programs into the image.
+put_programs() {
+    local program found
+    for program; do
+        for found in {"$programs","$servers",}{/usr,}/{s,}bin/"$program" ""; do [ ! -e "$found" ] || break; done
+        [ -n "$found" ] || fail "$program not found"
+        put "$found" /usr/bin/
+    done
 }
 
 # Builds a busybox system that contains the tests and their dependencies.
 pack_tests() {
-    local containers agents network directory program found answers=$dir/answers.json
+    local containers network directory
     local profile=${SHOAL_PROFILE:-debug} optimised=()
     [ "$profile" = debug ] || optimised=(--release)
     need_to_build
     say "building"
     cargo build -q "${optimised[@]}" -p shoal-agent -p shoal-ctl
     containers=$(tests containers)
-    agents=$(tests agents)
     network=$(tests host)
     mkdir -p target/test-images
     # Replace the archive atomically, because tests on the host may be reading it.
     examples/hello/image.sh >"$dir/hello.tar" && mv "$dir/hello.tar" target/test-images/
-    if [ "${1:-}" = docker ]; then ask_docker "$agents" "${@:2}"; fi
 
     say "building the disk image"
     rm -rf "$root"
     mkdir -p "$root"/{dev,proc,sys,tmp,run,etc,var,root,tests,usr/bin,usr/lib/modules,usr/lib64} "$root$PWD/target"/{"$profile",test-images}
     for directory in bin sbin lib lib64; do ln -s "usr/${directory/sbin/bin}" "$root/$directory"; done
     ln -s bin "$root/usr/sbin"
-    for program in busybox nft ip curl apparmor_parser bash exportfs rpc.mountd smbd smbpasswd \
-        docker dockerd docker-init docker-proxy containerd containerd-shim-runc-v2 runc iptables ip6tables; do
-        found=$(ls {"$packages",}{/usr,}/{s,}bin/"$program" 2>/dev/null | head -1 || true)
-        [ -n "$found" ] || fail "$program not found"
-        put "$found" /usr/bin/
-    done
+    put_programs busybox nft ip curl apparmor_parser bash iptables ip6tables
     # The comparison with Docker needs the full versions of these tools, not the busybox applets.
-    for program in awk cat cut date env find grep gzip head id ln ls md5sum mkdir mkfifo mknod nsenter od printf readlink rm rmdir \
-        script sed seq sleep sort stat tail tar timeout touch tr wc xargs; do
-        put "$(type -P "$program")" /usr/bin/
-    done
-    cp -r "$(ls -d {"$packages",}/usr/lib/x86_64-linux-gnu/xtables 2>/dev/null | head -1)" "$root/usr/lib/x86_64-linux-gnu/"
+    put_programs awk cat cut date env find grep gzip head id ln ls md5sum mkdir mkfifo mknod nproc nsenter od printf readlink \
+        rm rmdir script sed seq sleep sort stat tail tar timeout touch tr wc xargs
+    cp -r /usr/lib/x86_64-linux-gnu/xtables "$root/usr/lib/x86_64-linux-gnu/"
     # Tests expect the binaries at their build paths.
     put "target/$profile/agent" "$PWD/target/$profile/"
     put "target/$profile/ctl" "$PWD/target/$profile/"
     ln -s "$PWD/target/$profile"/{agent,ctl} "$root/usr/bin/"
     cp target/test-images/hello.tar "$root$PWD/target/test-images/"
     put "$containers" /tests/containers
-    put "$agents" /tests/agents
     put "$network" /tests/network
+    case ${1:-} in isolation | volumes | encryption | docker) put "$(tests agents)" /tests/agents ;; esac
+    # The agent copies itself at each start, which is slow under emulation.
+    strip "$root$PWD/target/$profile"/{agent,ctl} "$root"/tests/{containers,network}
     cp target/test-images/hello.tar examples/hello/compose.yml "$root/tests/"
-    mkdir -p "$root"/etc/apparmor{,.d} && cp -r /etc/apparmor.d/abi "$root/etc/apparmor.d/"
+    mkdir -p "$root"/etc/apparmor{,.d} && cp -r "$programs/etc/apparmor.d/abi" "$root/etc/apparmor.d/"
     # Without this file the parser prints a warning, which Docker misreads as its version.
     touch "$root/etc/apparmor/parser.conf"
     printf 'root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n' >"$root/etc/passwd"
     printf 'root:x:0:\nnogroup:x:65534:\n' >"$root/etc/group"
     printf '127.0.0.1 localhost\n' >"$root/etc/hosts"
     printf '%s\n' "$*" >"$root/tests/wanted"
-    if [ -e "$answers" ]; then cp "$answers" "$root/tests/"; fi
     # Extend the test timeouts, because emulation is slow.
     cat >"$root/tests/environment" <<SETTINGS
 SHOAL_REQUIRE_PRIVILEGED=1
 SHOAL_TEST_TIMEOUT_FACTOR=${SHOAL_TEST_TIMEOUT_FACTOR:-8}
 SHOAL_PROFILE=$profile
 SHOAL_SWAPS=${SHOAL_SWAPS:-500}
-SHOAL_DOCKER_ANSWERS=/tests/answers.json
 SETTINGS
     install -m 755 scripts/vm-init.sh "$root/init"
 }
 
 pack_encryption() {
-    local program
-    need tcpdump tcpdump wg wireguard-tools
-    for program in tcpdump wg; do put "$(type -P "$program")" /usr/bin/; done
+    need tcpdump tcpdump
+    put_programs tcpdump wg
+}
+
+pack_volumes() {
+    [ -e "$servers" ] || unpack "$servers" nfs-kernel-server samba samba-libs samba-common-bin
+    put_programs exportfs rpc.mountd smbd smbpasswd
 }
 
 pack_attacks() {
-    local program
-    need docker-registry docker-registry
     tests/attacker/build.sh "$root$PWD/target/test-images"
     mkdir -p "$root$PWD/tests" && install -D packaging/install.sh "$root$PWD/packaging/install.sh"
-    for program in docker-registry mount umount install setpriv unshare; do put "$(type -P "$program")" /usr/bin/; done
+    put_programs docker-registry mount umount install setpriv unshare
 }
 
 # pack_service PROGRAM: adds a systemd unit that runs PROGRAM and is not stopped on shutdown.
@@ -190,15 +167,20 @@ if [ "${1:-}" = boot ]; then
 else
     root=$dir/root
     pack_tests "$@"
-    if [ "${1:-}" = isolation ]; then pack_attacks; fi
-    if [ "${1:-}" = encryption ]; then pack_encryption; fi
+    case ${1:-} in
+    isolation) pack_attacks ;;
+    encryption) pack_encryption ;;
+    volumes) pack_volumes ;;
+    docker) put_programs docker{,d,-init,-proxy} containerd{,-shim-runc-v2} runc ;;
+    esac
 fi
 mkdir -p "$root/usr/lib/modules"
-cp -r "$packages/lib/modules/$version" "$root/usr/lib/modules/"
+cp -r "$dir/kernel/usr/lib/modules/$version" "$root/usr/lib/modules/"
 find "$root/usr/lib/modules" -path '*kernel/drivers/*' ! -path '*drivers/net/*' ! -path '*virtio*' -type f -delete
 busybox depmod -b "$root" "$version"
 rm -f "$dir/disk"
-mke2fs -q -t ext4 -d "$root" -E root_owner=0:0 "$dir/disk" 6G
+LD_LIBRARY_PATH=$(library_path "$programs") MKE2FS_CONFIG=$programs/etc/mke2fs.conf \
+    "$programs/usr/sbin/mke2fs" -q -t ext4 -d "$root" -E root_owner=0:0 "$dir/disk" 6G
 
 # The initramfs contains only the modules needed to mount the disk.
 rm -rf "$dir/first"

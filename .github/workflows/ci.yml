@@ -13,16 +13,34 @@ permissions:
 
 jobs:
   test:
-    name: Lint and test
+    name: ${{ matrix.name }}
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        # The runners have cgroup v2, so they need no virtual machine.
+        include:
+          - { name: Lint and unprivileged tests, runs: lint check }
+          - { name: Tests 1/3, runs: tests, partition: 1/3 }
+          - { name: Tests 2/3, runs: tests, partition: 2/3 }
+          - { name: Tests 3/3, runs: tests, partition: 3/3 }
+          - { name: iptables, runs: iptables }
+          - { name: Package, runs: package }
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          # All jobs compile the same dependencies. Only the first leaves no files that root owns.
+          shared-key: dependencies
+          save-if: ${{ strategy.job-index == 0 && github.ref == 'refs/heads/main' }}
+      - run: .ci/run ${{ matrix.runs }}
+        env:
+          PARTITION: ${{ matrix.partition }}
 
   advisories:
     name: RustSec advisories

@@ -92,7 +92,7 @@ download() {
 }
 say "downloading ${names[*]}"
 # The package lists may be missing or stale.
-download 2>/dev/null || { as_root apt-get update -q >/dev/null && download; }
+download 2>/dev/null || { update_package_lists && download; }
 
 # Creates a root directory with the merged-/usr symlinks.
 make_root() {
