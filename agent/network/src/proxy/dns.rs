@@ -11,7 +11,6 @@ mod forward;
 mod rate_limit;
 mod recv_batch;
 mod resolvers;
-mod send_batch;
 mod socket_pool;
 #[cfg(test)]
 mod testing;
@@ -27,8 +26,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use rustix::net::SocketType;
 use rustix::net::sockopt::socket_type;
+use rustix::net::{SendFlags, SocketType, sendto};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -43,7 +42,6 @@ use counters::increment;
 use forward::{ClientNamespace, Forwarder};
 use rate_limit::RateLimiter;
 use recv_batch::RecvBatch;
-use send_batch::{DeferredReplies, SendBatch};
 pub(crate) use socket_pool::{PoolsByClient, SocketPool};
 use worker_thread::WorkerThread;
 use zone::Zones;
@@ -104,20 +102,18 @@ impl ServerState {
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
-    fn handle_batch(&self, late: &Arc<DeferredReplies>) -> io::Result<bool> {
+    fn handle_batch(&self, socket: &Arc<UdpSocket>) -> io::Result<bool> {
         let mut queries = locked(&self.queries);
-        let has_more = queries.receive(&late.socket)?;
+        let has_more = queries.receive(socket)?;
         let names = self.names.borrow().clone();
         let (mut limiter, now) = (locked(&self.limiter), Instant::now());
-        let mut replies = SendBatch::new(&late.socket);
         for (query, client) in queries.iter() {
             if !limiter.admits(client.ip(), now) {
                 increment(&self.counters.rate_limited);
-            } else if let Some(response) = answer_datagram(late, query, client, self, &names) {
-                replies.add(client, &response);
+            } else if let Some(response) = answer_datagram(socket, query, client, self, &names) {
+                send_response(socket, client, &response);
             }
         }
-        replies.send();
         Ok(has_more)
     }
 }
@@ -177,10 +173,10 @@ impl Dns {
 /// Serves queries on a UDP socket. Local names are answered inline and in order, and forwarded
 /// queries run concurrently. Cancel safe: no received query is left unhandled at an await point.
 async fn serve_udp(socket: UdpSocket, source: ServerState) {
-    let late = Arc::new(DeferredReplies::new(socket));
+    let socket = Arc::new(socket);
     loop {
-        let ready = late.socket.readable().await;
-        match ready.and_then(|()| source.handle_batch(&late)) {
+        let ready = socket.readable().await;
+        match ready.and_then(|()| source.handle_batch(&socket)) {
             // Let TCP connections, other sockets and forwarded queries make progress.
             Ok(true) => tokio::task::yield_now().await,
             Ok(false) => {}
@@ -196,7 +192,7 @@ async fn serve_udp(socket: UdpSocket, source: ServerState) {
 /// Handles one UDP query synchronously, so that it is not lost during a handover to another
 /// process. Returns `None` if the query is forwarded or ignored.
 fn answer_datagram(
-    late: &Arc<DeferredReplies>,
+    socket: &Arc<UdpSocket>,
     query: &[u8],
     client: SocketAddr,
     source: &ServerState,
@@ -213,17 +209,22 @@ fn answer_datagram(
                 increment(&source.counters.rate_limited);
                 return answer::server_failure(query);
             };
-            let (source, names, late) = (source.clone(), Arc::clone(names), Arc::clone(late));
+            let (source, names, socket) = (source.clone(), Arc::clone(names), Arc::clone(socket));
             let query = query.to_vec();
             tokio::spawn(async move {
                 let _permit = own;
                 if let Some(response) = forward(&source, &names, client, &query, true).await {
-                    late.send(client, response).await;
+                    send_response(&socket, client, &response);
                 }
             });
             None
         }
     }
+}
+
+/// Sends a UDP response without waiting. Errors are ignored because DNS clients retry.
+fn send_response(socket: &UdpSocket, client: SocketAddr, response: &[u8]) {
+    let _ = sendto(socket, response, SendFlags::DONTWAIT, &client);
 }
 
 async fn serve_tcp(listener: TcpListener, source: ServerState) {
