@@ -189,8 +189,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         }
     };
     let result = tokio::select! {
-        result = &mut local_api => result.map_err(anyhow::Error::from).flatten(),
-        result = &mut nodes => result.map_err(anyhow::Error::from).flatten(),
+        result = &mut local_api => result.map_err(anyhow::Error::from),
+        result = &mut nodes => result.map_err(anyhow::Error::from),
         failed = part => failed.map(|never| match never {}),
         () = terminated => Ok(()),
         _ = interrupt.recv() => Ok(()),

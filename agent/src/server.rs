@@ -6,7 +6,6 @@ mod connection_limits;
 pub(crate) mod docker;
 pub(crate) mod external_tls;
 mod handshake;
-mod idle_timeout;
 pub(crate) mod metrics;
 mod reflection;
 pub(crate) mod registry;
@@ -22,6 +21,7 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use futures_util::stream::{BoxStream, StreamExt as _};
 use http::{Request, Response};
 use shoal_deploy::upload::ProjectService;
 use shoal_manager::ca::Credentials;
@@ -35,17 +35,16 @@ use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
 use shoal_rpc::auth::PeerAuth;
 use shoal_rpc::client::Transport;
+use shoal_rpc::listener::{Connection, Limits, Protocol, accept, serve};
 use shoal_rpc::method::{Method, Route};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
-use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
-use tonic::transport::Server;
-use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
@@ -58,9 +57,20 @@ use crate::cluster::role::{Role, RoleHandle};
 use crate::distribution::image_p2p::BlobServer;
 use crate::distribution::registry::Registry;
 
-/// HTTP/2 keepalive interval, for detecting dead hosts.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCAL_LIMITS: Limits = Limits {
+    // A frame holds a whole archive chunk.
+    max_frame_bytes: Some(256 << 10),
+    ..Limits::new(Protocol::Grpc)
+};
+const NODE_LIMITS: Limits = Limits {
+    // Detects dead hosts.
+    ping: Some((Duration::from_secs(10), Duration::from_secs(5))),
+    // Pings cannot detect blocked writes, because they are blocked too. Slow readers are unaffected
+    // because they use flow control (RFC 9113, section 5.2).
+    write_timeout: Some(Duration::from_secs(30)),
+    max_streams: Some(MAX_STREAMS),
+    ..Limits::new(Protocol::Grpc)
+};
 /// Maximum number of concurrent requests per connection. Each may buffer a partial message.
 const MAX_STREAMS: u32 = 200;
 /// Maximum size of a message in a volume transfer request. Agents send half as much.
@@ -70,8 +80,6 @@ const MAX_CHUNK_BYTES: usize = 512 << 10;
 const MAX_HEADER_COUNT: usize = 110;
 /// Default group with access to the socket.
 const DEFAULT_GROUP: &str = "shoal";
-/// Maximum HTTP/2 frame size in bytes, large enough for a whole archive chunk.
-const MAX_FRAME_SIZE: u32 = 256 << 10;
 
 /// Creates a Unix socket for local clients. The caller holds the run directory lock, so any
 /// existing socket is stale.
@@ -148,18 +156,20 @@ pub(crate) async fn serve_local(
     api: UserApi,
     node_name: String,
     stop: CancellationToken,
-) -> anyhow::Result<()> {
+) {
     let shared = api.clone();
     let service = Transport::from_fn(move |request| {
         shared.clone().serve(local_user(&request, &node_name), request)
     });
-    Server::builder()
-        .max_frame_size(MAX_FRAME_SIZE)
-        .serve_with_incoming_shutdown(service, UnixListenerStream::new(listener), stop.cancelled())
-        .await
-        .context("the local API server failed")?;
+    let connections = async_stream::stream! {
+        loop {
+            let (stream, _) = accept(|| listener.accept()).await;
+            let info = stream.connect_info();
+            yield Connection::new(stream).with_extension(info);
+        }
+    };
+    serve_until(stop, connections.boxed(), &LOCAL_LIMITS, service).await;
     api.drain().await;
-    Ok(())
 }
 
 /// Serves cluster nodes and joining hosts until `stop` is canceled. Workers serve only the
@@ -172,30 +182,46 @@ pub(crate) async fn serve_nodes(
     managers: Managers,
     mut credentials: watch::Receiver<Option<Credentials>>,
     stop: CancellationToken,
-) -> anyhow::Result<()> {
+) {
     // Wait until this node has its certificate.
     let known = tokio::select! {
         known = credentials.wait_for(Option::is_some) => known.ok().and_then(|known| known.clone()),
         () = stop.cancelled() => None,
     };
-    let Some(credentials) = known else { return Ok(()) };
+    let Some(credentials) = known else { return };
     let unauthenticated = UnauthenticatedConns::default();
     let handlers = DetachedCalls::new(handlers, TaskTracker::new());
     let handlers = PeerAuth::new(handlers, &credentials.current().identity().cluster, managers);
     let service = NodeRouter { role, handlers, registry, unauthenticated: unauthenticated.clone() };
-    let routes = axum::Router::new().fallback_service(service);
-    Server::builder()
-        .tcp_nodelay(true)
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .max_concurrent_streams(MAX_STREAMS)
-        .add_routes(Routes::from(routes))
-        .serve_with_incoming_shutdown(
-            handshake::connections(listener, credentials, unauthenticated),
-            stop.cancelled(),
-        )
-        .await
-        .context("the node API server failed")
+    // axum sets `Content-Length` and omits the body for `HEAD` in the registry's responses.
+    let router = axum::Router::new().fallback_service(service).with_state::<()>(());
+    let service = Transport::from_fn(move |request| {
+        let response = router.clone().oneshot(request);
+        async move {
+            let Ok(response) = response.await;
+            Ok(response.map(Body::new))
+        }
+    });
+    let connections = handshake::connections(listener, credentials, unauthenticated);
+    serve_until(stop, connections.boxed(), &NODE_LIMITS, service).await;
+}
+
+/// Serves `connections` until `stop` is canceled, then waits for their requests to finish.
+async fn serve_until(
+    stop: CancellationToken,
+    mut connections: BoxStream<'static, Connection>,
+    limits: &'static Limits,
+    service: Transport,
+) {
+    let served = TaskTracker::new();
+    while let Some(Some(connection)) = stop.run_until_cancelled(connections.next()).await {
+        let drain = Box::pin(stop.clone().cancelled_owned());
+        served.spawn(serve(connection, limits, service.clone(), Some(drain)));
+    }
+    // New clients must be refused instead of waiting.
+    drop(connections);
+    served.close();
+    served.wait().await;
 }
 
 /// Returns the client's address if the connection has no client certificate.

@@ -4,25 +4,20 @@
 //! Raft and heartbeats. Only calls with a valid token move to those threads.
 
 mod admission;
-mod closable_stream;
 mod dispatch;
 mod token_limits;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use futures_util::FutureExt as _;
 use rustix::net::sockopt;
-use shoal_rpc::accept::incoming;
+use shoal_rpc::client::Transport;
+use shoal_rpc::listener::{Connection, Limits, Protocol, incoming, serve};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio_rustls::server::TlsStream;
 
-use self::admission::{Admission, Ticket};
-use self::closable_stream::ClosableStream;
+use self::admission::Admission;
 use self::dispatch::Dispatcher;
 use super::MAX_STREAMS;
 use super::external_tls::{ExternalTls, ListenerConfig};
@@ -37,8 +32,13 @@ const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which a client that neither responds nor reads from its socket is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum size in bytes of an HTTP/1.1 connection's buffers and of an HTTP/2 stream's send buffer.
-const MAX_BUFFER_BYTES: usize = 64 << 10;
+const LIMITS: Limits = Limits {
+    drain_timeout: Some(PREAUTH_TIMEOUT),
+    ping: Some((PING_INTERVAL, STALL_TIMEOUT)),
+    max_streams: Some(MAX_STREAMS),
+    max_buffer_bytes: Some(64 << 10),
+    ..Limits::new(Protocol::Any)
+};
 
 /// The running API port. Dropping it closes the listener and all connections.
 pub(crate) struct ApiPort(Option<Runtime>);
@@ -81,47 +81,24 @@ async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispa
         }
         let ticket = admission.admit(peer.ip());
         let (held, role) = (Arc::clone(&ticket), role.clone());
-        let stream = ClosableStream::new(stream, async move {
+        let connection = Connection::new(stream).close_when(async move {
             tokio::select! {
                 () = held.evicted() => {}
                 // Clients then fail over to another manager.
                 () = role.wait_until_not_manager() => {}
             }
         });
-        tokio::spawn(serve_connection(stream, ticket, dispatcher.clone()));
-    }
-}
-
-async fn serve_connection(
-    stream: ClosableStream<TlsStream<TcpStream>>,
-    ticket: Arc<Ticket>,
-    dispatcher: Dispatcher,
-) {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).max_buf_size(MAX_BUFFER_BYTES);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_send_buf_size(MAX_BUFFER_BYTES)
-        .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(STALL_TIMEOUT);
-    let shared = Arc::clone(&ticket);
-    let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
-        let response = dispatcher.clone().serve(request, Arc::clone(&shared));
-        async move { Ok::<_, Infallible>(response.await) }
-    });
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    // Errors of client connections are not worth reporting.
-    if tokio::time::timeout(PREAUTH_TIMEOUT, &mut connection).await.is_ok() {
-        return;
-    }
-    if ticket.is_authenticated() {
-        let _ = connection.await;
-    } else {
-        connection.as_mut().graceful_shutdown();
-        let _ = tokio::time::timeout(PREAUTH_TIMEOUT, connection).await;
+        let (held, dispatcher) = (Arc::clone(&ticket), dispatcher.clone());
+        let service = Transport::from_fn(move |request| {
+            dispatcher.clone().serve(request, Arc::clone(&held)).map(Ok)
+        });
+        let stays_unauthenticated = Box::pin(async move {
+            tokio::time::sleep(PREAUTH_TIMEOUT).await;
+            if ticket.is_authenticated() {
+                std::future::pending::<()>().await;
+            }
+        });
+        tokio::spawn(serve(connection, &LIMITS, service, Some(stays_unauthenticated)));
     }
 }
 

@@ -2,16 +2,10 @@
 //! lifetime and size. Connections per worker are limited too, because each can buffer unread data.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use shoal_core::dispatch::rate_limit::Limiter;
@@ -20,13 +14,12 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::NodeRole;
 use shoal_rpc::identity::NodeIdentity;
 use shoal_rpc::limit::preauth::{FairSlots, host_key};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use shoal_rpc::listener::Connection;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Sleep, Timeout};
 use tokio_rustls::server::TlsStream;
-use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
-use tonic::transport::server::Connected;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected as _;
 
 /// Maximum number of concurrent unauthenticated connections.
 const MAX_PREAUTH_CONNS: usize = 128;
@@ -48,37 +41,30 @@ const COST_PER_BYTE: Duration = Duration::from_micros(20);
 /// Maximum number of connections per worker. It needs a few for its session, layers and the
 /// registry.
 const MAX_CONNS_PER_WORKER: usize = 32;
-/// Time after which a connection that accepts no writes is closed. Pings cannot detect this because
-/// they are blocked too. Slow readers are unaffected because they use flow control (RFC 9113,
-/// section 5.2).
-const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(super) struct Connection {
-    stream: TlsStream<TcpStream>,
-    preauth: Option<PreauthLimits>,
-    /// For authenticated peers, a future that completes when their root CA is no longer trusted.
-    trusted: Option<BoxFuture<'static, ()>>,
-    /// Timer that runs while writes are blocked.
-    stalled: Option<Pin<Box<Sleep>>>,
-    /// Counts this connection toward its worker's limit until dropped.
-    _worker: Option<Arc<NodeId>>,
-}
 
 struct PreauthLimits {
-    /// Releases the connection slot on drop.
-    _slot: DropGuard,
-    /// Completes when the connection times out or is evicted.
-    until: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
+    /// The connection's slot, which is canceled on eviction and on drop.
+    slot: CancellationToken,
     /// Remaining read budget in bytes.
     remaining: usize,
     /// The tracker and source address to charge on drop.
     source: (UnauthenticatedConns, IpAddr),
 }
 
+impl PreauthLimits {
+    /// Counts `bytes` against the read budget, and returns whether they were within it.
+    fn may_read(&mut self, bytes: usize) -> bool {
+        let remaining = self.remaining.checked_sub(bytes);
+        self.remaining = remaining.unwrap_or(0);
+        remaining.is_some()
+    }
+}
+
 /// Charges for the bytes read, because frames other than requests also cost work (RFC 9113, section
 /// 10.5).
 impl Drop for PreauthLimits {
     fn drop(&mut self) {
+        self.slot.cancel();
         let (UnauthenticatedConns(state), from) = &self.source;
         let more = (MAX_PREAUTH_BYTES - self.remaining).saturating_sub(FREE_BYTES);
         let cost = COST_PER_BYTE * u32::try_from(more).unwrap_or(u32::MAX);
@@ -120,13 +106,10 @@ impl UnauthenticatedConns {
         state.slots.add(from.ip(), slot.clone()).iter().for_each(CancellationToken::cancel);
         state.calls.retain(|_, (slot, _)| !slot.is_cancelled());
         state.calls.insert(from, (slot.clone(), 0));
-        let until = tokio::time::timeout(PREAUTH_TIMEOUT, slot.clone().cancelled_owned());
-        let (until, source) = (Box::pin(until), (self.clone(), from.ip()));
         Some(PreauthLimits {
-            _slot: slot.drop_guard(),
-            until,
+            slot,
             remaining: MAX_PREAUTH_BYTES,
-            source,
+            source: (self.clone(), from.ip()),
         })
     }
 
@@ -165,62 +148,33 @@ impl WorkerConns {
     }
 }
 
-impl Connection {
-    /// Wraps an accepted TLS stream. Returns `None` if the worker or unauthenticated host is over
-    /// its limit.
-    pub(super) fn admit(
-        stream: TlsStream<TcpStream>,
-        from: SocketAddr,
-        unauthenticated: &UnauthenticatedConns,
-        workers: &WorkerConns,
-        own: watch::Receiver<NodeCertificate>,
-    ) -> Option<Self> {
-        let peer_cert = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let (preauth, worker) =
-            match peer_cert.and_then(|peer_cert| NodeIdentity::from_der(peer_cert).ok()) {
-                None => (Some(unauthenticated.admit(from)?), None),
-                Some(known) if known.role == NodeRole::Manager => (None, None),
-                Some(known) => (None, Some(workers.admit(known.node)?)),
-            };
-        let peer_cert = stream.get_ref().1.peer_certificates().filter(|_| preauth.is_none());
-        let trusted = peer_cert.map(|peer_cert| while_trusted(peer_cert.to_vec(), own).boxed());
-        Some(Self { stream, preauth, trusted, stalled: None, _worker: worker })
-    }
-
-    /// Fails if the connection must be closed. Called on both reads and writes, because the server
-    /// may be polling only one of them.
-    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if let Some(preauth) = &mut self.preauth
-            && preauth.until.as_mut().poll(context).is_ready()
-        {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        if let Some(trusted) = &mut self.trusted
-            && trusted.poll_unpin(context).is_ready()
-        {
-            // Keep later polls failing without polling a completed future.
-            self.trusted = Some(std::future::ready(()).boxed());
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
-        Ok(())
-    }
-
-    /// Polls a write operation, failing if writes have been blocked for too long.
-    fn write<T>(
-        &mut self,
-        context: &mut Context<'_>,
-        step: impl FnOnce(Pin<&mut TlsStream<TcpStream>>, &mut Context<'_>) -> Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
-        self.check(context)?;
-        let written = step(Pin::new(&mut self.stream), context);
-        if written.is_ready() {
-            self.stalled = None;
-            return written;
-        }
-        let stalled =
-            self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_STALL_TIMEOUT)));
-        stalled.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
-    }
+/// Admits an accepted TLS stream. Returns `None` if the worker or unauthenticated host is over its
+/// limit.
+pub(super) fn admit(
+    stream: TlsStream<TcpStream>,
+    from: SocketAddr,
+    unauthenticated: &UnauthenticatedConns,
+    workers: &WorkerConns,
+    own: watch::Receiver<NodeCertificate>,
+) -> Option<Connection> {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let info = stream.connect_info();
+    let connection = Connection::new(stream).with_extension(info);
+    let Some(peer) = chain.first().and_then(|leaf| NodeIdentity::from_der(leaf).ok()) else {
+        let mut preauth = unauthenticated.admit(from)?;
+        let evicted = tokio::time::timeout(PREAUTH_TIMEOUT, preauth.slot.clone().cancelled_owned());
+        let connection = connection.close_when(async move { evicted.await.unwrap_or_default() });
+        return Some(connection.limit_reads(move |bytes| preauth.may_read(bytes)));
+    };
+    let worker = match peer.role {
+        NodeRole::Manager => None,
+        _ => Some(workers.admit(peer.node)?),
+    };
+    Some(connection.close_when(async move {
+        // The connection counts toward its worker's limit until it is closed.
+        let _worker = worker;
+        while_trusted(chain, own).await;
+    }))
 }
 
 /// Completes when the peer's root CA is no longer trusted. A root is rotated when its key may be
@@ -244,58 +198,11 @@ async fn while_trusted(
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = <TlsStream<TcpStream> as Connected>::ConnectInfo;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.stream.connect_info()
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.check(context)?;
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if let Some(preauth) = &mut self.preauth {
-            match preauth.remaining.checked_sub(buffer.filled().len() - before) {
-                Some(remaining) => preauth.remaining = remaining,
-                None => {
-                    preauth.remaining = 0;
-                    return Poll::Ready(Err(io::ErrorKind::QuotaExceeded.into()));
-                }
-            }
-        }
-        read
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.write(context, |stream, context| stream.poll_write(context, bytes))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write(context, AsyncWrite::poll_flush)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write(context, AsyncWrite::poll_shutdown)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::SystemTime;
 
+    use futures_util::FutureExt as _;
     use rustls::pki_types::pem::PemObject as _;
     use shoal_manager::ca::{ClusterCa, NodeKey};
     use shoal_proto::v1::ClusterState;
@@ -341,17 +248,17 @@ mod tests {
         assert!(workers.admit(greedy).is_some());
     }
 
-    #[tokio::test]
-    async fn excess_calls_disconnect_and_throttle_host() {
+    #[test]
+    fn excess_calls_disconnect_and_throttle_host() {
         let unauthenticated = UnauthenticatedConns::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
         let mut connections = 0;
-        while let Some(mut preauth) = unauthenticated.admit(greedy) {
+        while let Some(preauth) = unauthenticated.admit(greedy) {
             assert_eq!(
                 (0..100).filter(|_| unauthenticated.may_call(greedy)).count(),
                 MAX_PREAUTH_CALLS
             );
-            assert!(preauth.until.as_mut().await.is_ok());
+            assert!(preauth.slot.is_cancelled());
             connections += 1;
             assert!(connections < 100);
         }
@@ -359,33 +266,27 @@ mod tests {
         assert!(unauthenticated.may_call(honest));
     }
 
-    #[tokio::test]
-    async fn large_requests_throttle_host() {
+    #[test]
+    fn large_requests_throttle_host() {
         let (unauthenticated, greedy) =
             (UnauthenticatedConns::default(), SocketAddr::from(([192, 0, 2, 1], 1)));
-        let send = || unauthenticated.admit(greedy).map(|mut preauth| preauth.remaining = 0);
+        let send = || unauthenticated.admit(greedy).map(|mut preauth| preauth.may_read(usize::MAX));
         assert!(std::iter::from_fn(send).take(100).count() < 20);
     }
 
-    #[tokio::test]
-    async fn evicts_from_host_with_most_connections() {
+    #[test]
+    fn evicts_from_host_with_most_connections() {
         let unauthenticated = UnauthenticatedConns::default();
         let [greedy, honest] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 1)));
         let mut held: Vec<PreauthLimits> =
             (0..MAX_PREAUTH_CONNS).map(|_| unauthenticated.admit(greedy).unwrap()).collect();
-        let mut newcomer = unauthenticated.admit(honest).unwrap();
-        assert!(
-            held[0].until.as_mut().await.is_ok(),
-            "the connection should be evicted, not timed out"
-        );
-        let soon = Duration::from_millis(10);
-        for stays in [&mut held[1], &mut newcomer] {
-            assert!(tokio::time::timeout(soon, stays.until.as_mut()).await.is_err());
-        }
+        let newcomer = unauthenticated.admit(honest).unwrap();
+        assert!(held[0].slot.is_cancelled());
+        assert!(!held[1].slot.is_cancelled() && !newcomer.slot.is_cancelled());
         // Closed connections free their slots.
         held.truncate(2);
         let _more: Vec<PreauthLimits> =
             (3..MAX_PREAUTH_CONNS).map(|_| unauthenticated.admit(greedy).unwrap()).collect();
-        assert!(tokio::time::timeout(soon, held[1].until.as_mut()).await.is_err());
+        assert!(!held[1].slot.is_cancelled());
     }
 }

@@ -15,8 +15,8 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use shoal_manager::ca::ClusterCa;
 use shoal_proto::v1::{ClusterState, RootCa};
-use shoal_rpc::accept::TlsSource;
 use shoal_rpc::client::pin_protocol;
+use shoal_rpc::listener::TlsSource;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 

@@ -1,18 +1,17 @@
 //! TLS handshakes and admission of connections on the node port.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_manager::ca::{Credentials, NodeCertificate};
-use shoal_rpc::accept::{TlsSource, incoming};
+use shoal_rpc::listener::{Connection, TlsSource, incoming};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::connection_limits::{Connection, UnauthenticatedConns, WorkerConns};
+use super::connection_limits::{UnauthenticatedConns, WorkerConns, admit};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,13 +20,13 @@ pub(super) fn connections(
     listener: TcpListener,
     credentials: Credentials,
     unauthenticated: UnauthenticatedConns,
-) -> impl Stream<Item = io::Result<Connection>> + Send {
+) -> impl Stream<Item = Connection> + Send {
     let tls =
         NodeTls { certificate: credentials.watch(), cached: acceptor(&credentials.current()) };
     let workers = WorkerConns::default();
     let established = ReceiverStream::new(incoming(listener, tls, HANDSHAKE_TIMEOUT));
     established.filter_map(move |(stream, peer)| {
-        Connection::admit(stream, peer, &unauthenticated, &workers, credentials.watch()).map(Ok)
+        admit(stream, peer, &unauthenticated, &workers, credentials.watch())
     })
 }
 

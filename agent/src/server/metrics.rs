@@ -3,7 +3,6 @@
 //! Clients are not authenticated. A response is complete in memory before it is sent, so a slow
 //! client holds no lock, and connections are limited in number and duration.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,26 +10,27 @@ use std::time::Duration;
 use anyhow::Context as _;
 use axum::response::{IntoResponse as _, Response};
 use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode, Uri};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{StatusCode, Uri};
 use prometheus_client::encoding::prometheus_text;
+use shoal_rpc::client::Transport;
 use shoal_rpc::limit::preauth::FairSlots;
-use tokio::net::{TcpListener, TcpStream};
+use shoal_rpc::listener::{self, Connection, Limits, Protocol, accept};
+use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
+use tonic::body::Body;
 
 use crate::metrics::Exporter;
 use crate::metrics::discovery::{self, DiscoveryError, TargetGroup};
 
 /// Maximum number of connections. A further connection evicts the oldest of the busiest host.
 const MAX_CONNECTIONS: usize = 16;
-/// Maximum size of a request's head in bytes.
-const MAX_HEAD_BYTES: usize = 16 << 10;
+const LIMITS: Limits = Limits {
+    // Bounds the size of a request's head.
+    max_buffer_bytes: Some(16 << 10),
+    ..Limits::new(Protocol::SingleRequest)
+};
 /// Time allowed for a request and its response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay after a failed accept.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const NOT_FOUND: &str = "not found; valid paths: /metrics, /discovery/nodes, /discovery/tasks\n";
 
 /// Binds the metrics port, if there is an address for it.
@@ -44,30 +44,19 @@ pub(crate) async fn bind(address: Option<SocketAddr>) -> anyhow::Result<Option<T
 /// Serves scrapes and discovery requests. Never returns.
 pub(crate) async fn serve(listener: TcpListener, exporter: Exporter) {
     let (exporter, mut connections) = (Arc::new(exporter), FairSlots::new(MAX_CONNECTIONS));
+    let service = Transport::from_fn(move |request| {
+        let response = respond(Arc::clone(&exporter), request.uri().clone());
+        async move { Ok(response.await.map(Body::new)) }
+    });
     loop {
-        let Ok((stream, peer)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
-            continue;
-        };
-        let connection = tokio::spawn(serve_connection(stream, Arc::clone(&exporter)));
+        let (stream, peer) = accept(|| listener.accept()).await;
+        let served = listener::serve(Connection::new(stream), &LIMITS, service.clone(), None);
+        let connection = tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, served));
         connections.remove_if(AbortHandle::is_finished);
         if let Some(evicted) = connections.add(peer.ip(), connection.abort_handle()) {
             evicted.abort();
         }
     }
-}
-
-async fn serve_connection(stream: TcpStream, exporter: Arc<Exporter>) {
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let response = respond(Arc::clone(&exporter), request.uri().clone());
-        async move { Ok::<_, Infallible>(response.await) }
-    });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(MAX_HEAD_BYTES)
-        .serve_connection(TokioIo::new(stream), service);
-    // Client connection errors are not worth reporting.
-    let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
 }
 
 async fn respond(exporter: Arc<Exporter>, uri: Uri) -> Response {

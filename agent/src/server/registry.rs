@@ -1,22 +1,16 @@
 //! Registry listeners: a TLS port for external clients and a Unix socket for the local agent.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
-use http::Request;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use shoal_rpc::accept::incoming;
+use shoal_rpc::client::Transport;
 use shoal_rpc::limit::preauth::host_key;
 use shoal_rpc::limit::quota::Quota;
-use tokio::io::{AsyncRead, AsyncWrite};
+use shoal_rpc::listener::{Connection, Limits, Protocol, accept, incoming, serve};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 
 use super::external_tls::ExternalTls;
-use super::idle_timeout::TrackedStream;
 use crate::distribution::registry::{Caller, Registry};
 
 /// Maximum number of concurrent connections.
@@ -24,12 +18,8 @@ const MAX_CONNECTIONS: usize = 1024;
 /// Maximum number of connections per [`host_key`]. All containers on a node share its address.
 const MAX_CONNECTIONS_PER_HOST: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for reading request headers.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time without traffic after which a connection is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
-/// Delay after a failed accept.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const LIMITS: Limits =
+    Limits { idle_timeout: Some(Duration::from_secs(150)), ..Limits::new(Protocol::Http1) };
 
 /// Serves external clients until `stop` is canceled.
 pub(crate) async fn serve_port(
@@ -43,9 +33,9 @@ pub(crate) async fn serve_port(
     while let Some(Some((stream, peer))) = stop.run_until_cancelled(established.recv()).await {
         let peer = peer.ip().to_canonical();
         let Some(permit) = connections.try_acquire(host_key(peer)) else { continue };
-        let registry = registry.clone();
+        let service = service(registry.clone(), Caller::External(peer, None));
         tokio::spawn(async move {
-            serve_connection(registry, stream, Caller::External(peer, None)).await;
+            serve(Connection::new(stream), &LIMITS, service, None).await;
             drop(permit);
         });
     }
@@ -57,37 +47,15 @@ pub(crate) async fn serve_socket(
     listener: UnixListener,
     stop: CancellationToken,
 ) {
-    loop {
-        let connection = tokio::select! {
-            connection = listener.accept() => connection,
-            () = stop.cancelled() => return,
-        };
-        match connection {
-            Ok((stream, _)) => {
-                drop(tokio::spawn(serve_connection(registry.clone(), stream, Caller::Local)))
-            }
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
-        }
+    let service = service(registry, Caller::Local);
+    while let Some((stream, _)) = stop.run_until_cancelled(accept(|| listener.accept())).await {
+        tokio::spawn(serve(Connection::new(stream), &LIMITS, service.clone(), None));
     }
 }
 
-async fn serve_connection(
-    registry: Registry,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    caller: Caller,
-) {
-    let (stream, activity) = TrackedStream::new(stream);
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let registry = registry.clone();
-        async move { Ok::<_, Infallible>(registry.handle(request.map(Body::new), caller).await) }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service);
-    tokio::select! {
-        // Client connection errors are not worth reporting.
-        _ = connection => {}
-        () = activity.wait_idle(IDLE_TIMEOUT) => {}
-    }
+fn service(registry: Registry, caller: Caller) -> Transport {
+    Transport::from_fn(move |request| {
+        let (registry, request) = (registry.clone(), request.map(axum::body::Body::new));
+        async move { Ok(registry.handle(request, caller).await.map(Body::new)) }
+    })
 }

@@ -5,13 +5,13 @@
 //!
 //! The only Shoal crate that this crate may depend on is `shoal-proto`.
 
-pub mod accept;
 pub mod auth;
 pub mod client;
 pub mod dial;
 pub mod framing;
 pub mod identity;
 pub mod limit;
+pub mod listener;
 pub mod method;
 pub mod newer_client;
 pub mod password;

@@ -9,7 +9,6 @@ use http::header::{
     AUTHORIZATION, CONTENT_TYPE, HOST,
 };
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response, Version};
-use hyper::body::Incoming;
 use shoal_dashboard::{Access, TokenSessions};
 use shoal_rpc::auth::BearerToken;
 use shoal_rpc::client::Transport;
@@ -47,7 +46,7 @@ impl Dispatcher {
     /// Serves a request of the connection that holds `ticket`.
     pub(super) fn serve(
         self,
-        mut request: Request<Incoming>,
+        mut request: Request<Body>,
         ticket: Arc<Ticket>,
     ) -> BoxFuture<'static, Response<Body>> {
         request.extensions_mut().insert(Arc::clone(&ticket));

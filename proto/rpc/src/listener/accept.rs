@@ -1,8 +1,9 @@
-//! Incoming TLS connections.
+//! Incoming connections and their TLS handshakes.
 //!
 //! Any host or container can connect, so handshakes run concurrently, with a timeout and a limit on
 //! their number. A client that stalls its handshakes cannot block other clients.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -28,6 +29,18 @@ pub trait TlsSource: Send + 'static {
     fn current(&mut self) -> impl Future<Output = Option<TlsAcceptor>> + Send;
 }
 
+/// Calls `try_accept` until it yields a connection. A failure usually means that no file descriptor
+/// is free. Cancel safe if `try_accept` is.
+pub async fn accept<T, F: Future<Output = io::Result<T>>>(try_accept: impl Fn() -> F) -> T {
+    loop {
+        match try_accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(%error, "cannot accept a connection"),
+        }
+        tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+    }
+}
+
 /// Accepts connections in a background task and yields those that complete their handshake within
 /// `timeout`. Dropping the receiver closes the listener.
 pub fn incoming(
@@ -39,17 +52,9 @@ pub fn incoming(
     tokio::spawn(async move {
         let mut handshakes = FairSlots::new(MAX_HANDSHAKES);
         loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+            let (stream, peer) = tokio::select! {
+                accepted = accept(|| listener.accept()) => accepted,
                 () = established.closed() => return,
-            };
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
-                    continue;
-                }
             };
             let Some(acceptor) = tls.current().await else { continue };
             let established = established.clone();
