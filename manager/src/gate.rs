@@ -30,6 +30,7 @@ use crate::api::error::{denied_status, not_found};
 use crate::leader_proxy::{LeaderProxy, MAX_REQUEST};
 use crate::linearizable_read::barrier;
 use crate::raft::Raft;
+use crate::request_stack;
 
 /// The checkpoint for users' calls on a manager. Clones share their state.
 #[derive(Clone)]
@@ -80,7 +81,7 @@ impl Gate {
         subject: &mut Subject,
     ) -> Result<Response<Body>, Status> {
         check_role(user, method)?;
-        let (mut head, mut body) = request.into_parts();
+        let (mut head, mut body) = request_stack::record(&self.raft, request).await?.into_parts();
         let is_deployer = user.access.role() == UserRole::Deployer;
         let is_audited = match method.audit {
             Audit::Never => false,

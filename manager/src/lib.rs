@@ -23,6 +23,7 @@ mod membership;
 mod peers;
 pub mod raft;
 mod random;
+mod request_stack;
 mod throttle;
 mod transaction;
 mod transport;

@@ -3,3 +3,4 @@
 mod alerts;
 mod log_shipping;
 mod metrics;
+mod stack_filter;

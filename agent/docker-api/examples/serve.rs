@@ -16,6 +16,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         UnixListener::bind(socket)?,
         client.transport(),
         shoal_proto::v1::UserRole::Admin,
+        socket,
     )
     .await;
     Ok(())

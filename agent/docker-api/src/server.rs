@@ -6,6 +6,7 @@ mod viewer_limits;
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -17,9 +18,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use shoal_proto::v1::UserRole;
 use shoal_rpc::client::Transport;
+use shoal_rpc::trace::RequestTrace;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 pub(crate) use self::hijack::{Hijack, RawConnection};
 use self::peer::Peer;
@@ -37,14 +40,16 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves the Docker Engine API with the permissions of `transport`. Never returns. Dropping the
-/// future closes all connections. `role` only selects the resource limits.
-pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole) {
+/// future closes all connections. `role` only selects the resource limits, and `caller` names the
+/// socket's clients in logs.
+pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole, caller: &str) {
     let (max_connections, limits) = match role {
         UserRole::Admin => (MAX_CONNECTIONS, None),
         _ => (MAX_VIEWER_CONNECTIONS, Some(ViewerLimits::new())),
     };
     // A socket that no client uses needs no routing table.
     let mut api = None;
+    let caller = Arc::<str>::from(caller);
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -54,9 +59,9 @@ pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole)
         match accepted {
             Ok((stream, _)) => {
                 let api = api.get_or_insert_with(|| DockerApi::new(transport.clone())).clone();
-                let limits = limits.clone();
+                let (limits, caller) = (limits.clone(), Arc::clone(&caller));
                 connections.spawn(async move {
-                    if let Err(error) = serve_connection(stream, api, limits).await {
+                    if let Err(error) = serve_connection(stream, api, limits, caller).await {
                         tracing::debug!(%error, "Docker API connection failed");
                     }
                 });
@@ -73,18 +78,24 @@ async fn serve_connection(
     stream: UnixStream,
     api: DockerApi,
     limits: Option<ViewerLimits>,
+    caller: Arc<str>,
 ) -> io::Result<()> {
     let peer = Peer::new(&stream)?;
     let (hijacker, mut hijacks) = mpsc::channel(1);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let (api, limits, hijacker) = (api.clone(), limits.clone(), hijacker.clone());
         let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
+        // The query is omitted, because it may contain secrets such as build arguments.
+        let (method, path) = (request.method(), request.uri().path());
+        let trace = RequestTrace::start(&format_args!("{method} {path}"), Some(&caller));
+        let span = trace.span();
         async move {
             let request = request.map(Body::new);
             let mut response = match limits {
                 Some(limits) => limits.handle(api, request).await.into_response(),
                 None => api.handle(request).await,
             };
+            trace.finish(&response.status());
             if let Some(hijack) = Hijack::take(&mut response) {
                 let _ = hijacker.send((hijack, is_upgrade)).await;
                 // hyper must not write a response.
@@ -92,6 +103,7 @@ async fn serve_connection(
             }
             Ok::<_, Infallible>(response)
         }
+        .instrument(span)
         .boxed()
     });
     let mut connection = http1::Builder::new()

@@ -13,6 +13,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
+use tracing::Instrument as _;
 
 use crate::engine::Caller;
 
@@ -56,7 +57,7 @@ where
                 error
             }))
         });
-        let work = self.calls.spawn(self.service.call(request));
+        let work = self.calls.spawn(self.service.call(request).in_current_span());
         let waiting = gone.drop_guard();
         Box::pin(async move {
             let response = work.await;

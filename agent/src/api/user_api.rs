@@ -3,12 +3,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use http::{HeaderMap, Request, Response};
 use shoal_manager::{Gate, TokenClient};
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{ErrorReason, UserRole};
 use shoal_rpc::auth::{BearerToken, Principal, authorize};
 use shoal_rpc::client::Transport;
+use shoal_rpc::trace::{self, RequestTrace};
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 use tonic::body::Body;
@@ -64,11 +66,15 @@ impl UserApi {
         let api = self.clone();
         Transport::from_fn(move |request| {
             let (api, (head, body)) = (api.clone(), request.into_parts());
-            api.metrics().start(head.uri.path()).measure(async move {
+            let trace = RequestTrace::of_call(head.uri.path(), None);
+            let call = api.metrics().start(head.uri.path()).measure(async move {
                 let user =
                     api.gate().await?.authenticate(&head.headers, api.client(address)).await?;
-                api.check_and_route(Principal::User(user), Request::from_parts(head, body)).await
-            })
+                let principal = Principal::User(user);
+                trace::record_caller(&principal);
+                api.check_and_route(principal, Request::from_parts(head, body)).await
+            });
+            trace.serve(Box::pin(call)).map(Ok)
         })
     }
 
@@ -116,7 +122,8 @@ impl UserApi {
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let timer = self.metrics().start(request.uri().path());
-        timer.measure(self.check_and_route(principal, request)).await
+        let trace = RequestTrace::of_call(request.uri().path(), Some(&principal));
+        Ok(trace.serve(Box::pin(timer.measure(self.check_and_route(principal, request)))).await)
     }
 
     async fn check_and_route(

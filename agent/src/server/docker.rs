@@ -73,7 +73,7 @@ impl DockerServer {
     pub(crate) async fn serve(mut self, node: Node, api: UserApi) {
         let mut servers = JoinSet::new();
         let host = transport(&node, &api, FILE_NAME.to_owned(), UserRole::Admin);
-        servers.spawn(shoal_docker_api::serve(self.listener, host, UserRole::Admin));
+        servers.spawn(shoal_docker_api::serve(self.listener, host, UserRole::Admin, FILE_NAME));
         // The list includes the containers that were reported so far.
         while self.created.try_recv().is_ok() {}
         for id in node.runtime.list().unwrap_or_default() {
@@ -103,11 +103,14 @@ async fn serve_container(node: Node, api: UserApi, id: String) {
     let Some(role) = [UserRole::Viewer, UserRole::Admin].into_iter().find(has_socket) else {
         return;
     };
-    let transport = transport(&node, &api, format!("container:{}", short_id(&id)), role);
+    let user = format!("container:{}", short_id(&id));
+    let transport = transport(&node, &api, user.clone(), role);
     let serve = async {
         loop {
             match held_listener(&node, &id).await {
-                Ok(listener) => break shoal_docker_api::serve(listener, transport, role).await,
+                Ok(listener) => {
+                    break shoal_docker_api::serve(listener, transport, role, &user).await;
+                }
                 Err(error) => {
                     // A container that has exited cancels this future during the pause.
                     tokio::time::sleep(SHIM_RETRY_INTERVAL).await;

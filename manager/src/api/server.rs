@@ -15,6 +15,7 @@ use tower::{Service, ServiceExt};
 
 use super::Api;
 use crate::leader_proxy::MAX_REQUEST;
+use crate::request_stack;
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
@@ -62,6 +63,15 @@ impl Service<Request<Body>> for AttributedApi {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let user = request.extensions().get::<Principal>().and_then(Principal::user);
         let api = self.0.with_user(user.cloned());
-        dispatch(api, request)
+        if !matches!(request.extensions().get(), Some(Principal::ForwardedUser(_))) {
+            return dispatch(api, request);
+        }
+        // A forwarded request has passed the gate of another manager, and has a new span here.
+        Box::pin(async move {
+            match request_stack::record(&api.shared.raft, request).await {
+                Ok(request) => dispatch(api, request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        })
     }
 }

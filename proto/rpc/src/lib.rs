@@ -15,3 +15,4 @@ pub mod listener;
 pub mod method;
 pub mod newer_client;
 pub mod password;
+pub mod trace;

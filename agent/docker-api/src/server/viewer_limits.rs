@@ -8,6 +8,7 @@ use axum::response::Response;
 use http_body_util::Limited;
 use shoal_rpc::limit::concurrency::bytes_with_permit;
 use tokio::sync::Semaphore;
+use tracing::Instrument as _;
 
 use crate::DockerApi;
 use crate::error::{ApiError, Result};
@@ -36,7 +37,8 @@ impl ViewerLimits {
         }
         let permit = self.0.acquire_owned().await.map_err(ApiError::internal)?;
         // Native calls outlive their clients, so disconnecting must not release the permit.
-        let handler = tokio::spawn(async move { (api.handle(request).await, permit) });
+        let handler =
+            tokio::spawn(async move { (api.handle(request).await, permit) }.in_current_span());
         let (response, permit) = handler.await.map_err(ApiError::internal)?;
         if response.body().size_hint().exact().is_none() {
             return Ok(response);

@@ -1,5 +1,6 @@
 //! Middleware for services on the node port.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,6 +14,7 @@ use super::principal::forwarded_user;
 use super::{Members, Principal, authorize, certificate_required};
 use crate::identity::NodeIdentity;
 use crate::newer_client;
+use crate::trace::RequestTrace;
 
 /// Authenticates each request by its client certificate and authorizes it.
 #[derive(Clone)]
@@ -41,7 +43,10 @@ impl<S> PeerAuth<S> {
 
 impl<S> Service<Request<Body>> for PeerAuth<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
     S::Future: Send,
 {
     type Response = Response<Body>;
@@ -54,19 +59,18 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let principal = self.authenticate(&request);
+        let trace = RequestTrace::of_call(request.uri().path(), principal.as_ref().ok());
         let method =
             principal.and_then(|principal| authorize(&mut request, principal, &*self.members));
         // Call the instance that has been polled for readiness.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
-        Box::pin(async move {
-            if let Err(status) = method {
-                return Ok(status.into_http());
-            }
-            match newer_client::check(request).await {
-                Ok(request) => inner.call(request).await,
-                Err(status) => Ok(status.into_http()),
-            }
-        })
+        let call = Box::pin(async move {
+            method?;
+            let request = newer_client::check(request).await?;
+            let Ok(response) = inner.call(request).await;
+            Ok(response)
+        });
+        Box::pin(async move { Ok(trace.serve(call).await) })
     }
 }

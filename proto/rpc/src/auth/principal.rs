@@ -1,5 +1,7 @@
 //! The authenticated sender of a request, and the headers that carry it between nodes.
 
+use std::fmt;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use http::header::{AUTHORIZATION, COOKIE};
@@ -91,6 +93,17 @@ impl Principal {
             // pass as the manager's own.
             let value = HeaderValue::from_bytes(value.as_bytes());
             head.headers.append(name, value.unwrap_or(HeaderValue::from_static("")));
+        }
+    }
+}
+
+/// Names the sender in logs, without any credential.
+impl fmt::Display for Principal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => formatter.write_str("anonymous"),
+            Self::Node(identity) => write!(formatter, "node:{}", identity.node),
+            Self::User(user) | Self::ForwardedUser(user) => formatter.write_str(&user.author.user),
         }
     }
 }
