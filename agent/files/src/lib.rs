@@ -1,6 +1,7 @@
 //! Safe handling of untrusted files that may change concurrently: race-free path resolution
 //! ([`SafeDir`]), directory traversal in bounded memory ([`Walk`]), and writing ([`Packer`]) and
-//! reading ([`archive`]) tar archives.
+//! reading ([`archive`]) tar archives. Code that extracts or copies files sets their [`Metadata`]
+//! under an [`XattrPolicy`].
 //!
 //! The runtime uses this crate to copy and export container files, and the image store uses it to
 //! create layers. The agent copies volumes with [`mirror`].
@@ -18,6 +19,7 @@ pub mod free_space;
 #[cfg(target_os = "linux")]
 pub mod fsync;
 pub mod kernel_file;
+mod metadata;
 #[cfg(target_os = "linux")]
 pub mod mirror;
 #[cfg(target_os = "linux")]
@@ -36,6 +38,8 @@ mod safe_dir;
 pub mod shared_dirs;
 mod sparse;
 #[cfg(target_os = "linux")]
+mod special_file;
+#[cfg(target_os = "linux")]
 pub mod symlink_safe_path;
 mod timestamp_reliability;
 pub mod truncate_text;
@@ -44,15 +48,18 @@ mod walk;
 pub mod writable_dirs;
 mod xattr;
 
+pub use metadata::Metadata;
 #[cfg(target_os = "linux")]
 pub use mount_table::{MountEntry, MountTable};
 pub use pack::{Packer, Source, packs_losslessly};
 #[cfg(target_os = "linux")]
-pub use remove::{remove_file, remove_tree};
+pub use remove::{remove_at, remove_file, remove_tree};
 #[cfg(target_os = "linux")]
 pub use resolve::{MAX_PATH, resolve};
 pub use safe_dir::{SafeDir, is_planted, kind, mode, regular, regular_at, split, times};
 pub use sparse::{has_holes, next_data};
+#[cfg(target_os = "linux")]
+pub use special_file::SpecialFile;
 pub use timestamp_reliability::has_reliable_ctime;
 pub use walk::{Entry, HardLinks, MemoryBudget, Walk};
-pub use xattr::{XattrReader, is_portable};
+pub use xattr::{XattrPolicy, XattrReader, Xattrs};

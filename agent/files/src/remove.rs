@@ -3,7 +3,7 @@
 //! An image or container can nest directories arbitrarily deep. `std::fs::remove_dir_all` is
 //! recursive, so 30,000 levels crash the process on every attempt. Here, depth costs only time.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -11,6 +11,8 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, IFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
+
+use crate::platform::fd_path;
 
 /// Maximum recursion depth. Deeper directories are first moved to the top level.
 const MAX_DEPTH: usize = 64;
@@ -168,6 +170,20 @@ fn open<P: rustix::path::Arg>(
 ) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     rustix::fs::openat2(parent, name, flags, Mode::empty(), how)
+}
+
+/// Removes the file or tree `name` from a directory that no other process can write to. A missing
+/// name is not an error.
+///
+/// # Errors
+///
+/// Returns any error from unlinkat(2) or [`remove_tree`].
+pub fn remove_at(dir: impl AsFd, name: &OsStr) -> io::Result<()> {
+    match rustix::fs::unlinkat(&dir, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(Errno::ISDIR) => remove_tree(&fd_path(&dir)?.join(name)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Reads the extended attributes (xattrs) that are portable between hosts.
+//! Decides which extended attributes (xattrs) each kind of copy keeps, and reads and sets them.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::{fgetxattr, flistxattr, lgetxattr, llistxattr};
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr, lgetxattr, llistxattr};
 use rustix::io::Errno;
 
 /// Maximum size in bytes of an xattr name list or value (xattr(7)).
@@ -26,23 +26,98 @@ const CAPABILITY: &[u8] = b"security.capability";
 /// These are skipped because they contain a host UID and any local user can create them.
 const NAMESPACED_CAPABILITY_LEN: usize = 24;
 
+/// The xattrs of a file, by name.
+pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Which xattrs a copy keeps, and which failures to set them it tolerates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum XattrPolicy {
+    /// For images and build contexts: `user.*`, ACLs and file capabilities, without overlayfs
+    /// metadata.
+    Portable,
+    /// For extracting a layer: [`Self::Portable`], after free space has been checked.
+    Layer,
+    /// For moving, exporting and importing a volume. Every failure to set an xattr is an error.
+    VolumeData,
+    /// For copying into a container: `user.*`. Other xattrs are specific to the source system.
+    CopyIn {
+        /// Whether file capabilities are also kept.
+        privileged: bool,
+    },
+    /// For populating a volume from an image that is already on this host: any xattr.
+    Populate {
+        /// Whether file capabilities and `trusted.*` are kept. Filesystems and file servers trust
+        /// the latter because only root can set them (xattr(7)).
+        privileged: bool,
+    },
+}
+
+impl XattrPolicy {
+    /// Returns whether the xattr `name` is copied.
+    #[must_use]
+    pub fn keeps(self, name: &[u8]) -> bool {
+        match self {
+            Self::Portable | Self::Layer => is_portable(name),
+            Self::VolumeData => is_volume_data(name),
+            Self::CopyIn { privileged } => {
+                name.starts_with(b"user.") || (privileged && name == CAPABILITY)
+            }
+            Self::Populate { privileged } => {
+                privileged || !(name == CAPABILITY || name.starts_with(b"trusted."))
+            }
+        }
+    }
+
+    /// Sets an xattr if the policy keeps it, and returns whether it was set.
+    ///
+    /// # Errors
+    ///
+    /// Returns any error from fsetxattr(2) that the policy does not tolerate.
+    pub fn set(self, file: impl AsFd, name: &[u8], value: &[u8]) -> io::Result<bool> {
+        Ok(self.keeps(name) && self.check(fsetxattr(file, name, value, XattrFlags::empty()))?)
+    }
+
+    /// Interprets the result of setxattr(2). Returns false for a tolerated error.
+    pub(crate) fn check(self, result: rustix::io::Result<()>) -> io::Result<bool> {
+        let Err(error) = result else { return Ok(true) };
+        match (self, error) {
+            (Self::VolumeData, _) => {
+                let message = format!("cannot set an extended attribute: {error}");
+                Err(io::Error::new(error.kind(), message))
+            }
+            (_, Errno::OPNOTSUPP) => Ok(false),
+            // For example, a symlink cannot have `user.*` xattrs.
+            (Self::Portable | Self::Layer | Self::CopyIn { .. }, Errno::PERM) => Ok(false),
+            // ext4 returns ENOSPC when a file's xattrs exceed one block (xattr(7)).
+            (Self::Layer, Errno::NOSPC) => {
+                Err(io::Error::other("extended attributes are too large for the filesystem"))
+            }
+            _ => Err(error.into()),
+        }
+    }
+}
+
+/// Returns whether an xattr's name fits in a pax record, where the first `=` ends the key.
+pub(crate) fn is_encodable(name: &[u8]) -> bool {
+    !name.contains(&0) && !name.contains(&b'=')
+}
+
 /// Returns whether an xattr is safe to copy between hosts.
 ///
 /// Overlayfs xattrs are excluded because they could redirect lower-layer directories. Security
 /// labels and signatures are host policy. Filesystems trust `trusted.*` values: for example,
 /// `trusted.SGI_ACL_FILE` is raw XFS on-disk data.
-#[must_use]
-pub fn is_portable(name: &[u8]) -> bool {
+fn is_portable(name: &[u8]) -> bool {
     let portable = [&b"user."[..], b"system.posix_acl_"];
     let begins = |prefixes: &[&[u8]]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    // In a pax record, the first `=` ends the key.
-    let is_encodable = !name.contains(&0) && !name.contains(&b'=');
-    is_encodable && !name.starts_with(b"user.overlay.") && (name == CAPABILITY || begins(&portable))
+    is_encodable(name)
+        && !name.starts_with(b"user.overlay.")
+        && (name == CAPABILITY || begins(&portable))
 }
 
 /// Returns whether an xattr belongs to a volume's data. A volume is never an overlayfs layer of the
 /// host, but it can hold the layers of a nested container engine, or Samba's ACLs.
-pub(crate) fn is_volume_data(name: &[u8]) -> bool {
+fn is_volume_data(name: &[u8]) -> bool {
     is_portable(name)
         || name.starts_with(b"user.")
         || name == b"security.NTACL"
@@ -55,7 +130,7 @@ pub struct XattrReader {
     value: Vec<u8>,
     /// Maximum total size in bytes of one file's xattrs.
     limit: usize,
-    is_wanted: fn(&[u8]) -> bool,
+    policy: XattrPolicy,
 }
 
 impl Default for XattrReader {
@@ -65,15 +140,15 @@ impl Default for XattrReader {
 }
 
 impl XattrReader {
-    /// Creates a reader with buffers large enough for any xattr.
+    /// Creates a reader for [portable](XattrPolicy::Portable) xattrs.
     #[must_use]
     pub fn new() -> Self {
         Self::with_limit(MAX_TOTAL_BYTES)
     }
 
-    /// Creates a reader for all xattrs that belong to a volume's data, portable or not.
-    pub(crate) fn for_volumes() -> Self {
-        Self { is_wanted: is_volume_data, ..Self::new() }
+    /// Creates a reader for the xattrs that `policy` keeps.
+    pub(crate) fn with_policy(policy: XattrPolicy) -> Self {
+        Self { policy, ..Self::new() }
     }
 
     fn with_limit(limit: usize) -> Self {
@@ -81,17 +156,17 @@ impl XattrReader {
             names: vec![0; MAX_XATTR_BYTES],
             value: vec![0; MAX_XATTR_BYTES],
             limit,
-            is_wanted: is_portable,
+            policy: XattrPolicy::Portable,
         }
     }
 
-    /// Reads the portable xattrs of an open file, keyed by name.
+    /// Reads the xattrs of an open file that the reader's policy keeps.
     ///
     /// # Errors
     ///
     /// Fails if they cannot be read, or with [`io::ErrorKind::FileTooLarge`] if they exceed 1 MiB
     /// in total.
-    pub fn read(&mut self, file: impl AsFd) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    pub fn read(&mut self, file: impl AsFd) -> io::Result<Xattrs> {
         let (mut xattrs, mut left) = (BTreeMap::new(), self.limit);
         let listed = match flistxattr(&file, &mut self.names[..INITIAL_BUFFER_BYTES]) {
             Err(Errno::RANGE) => flistxattr(&file, &mut self.names[..]),
@@ -103,7 +178,7 @@ impl XattrReader {
             Err(error) => return Err(error.into()),
         };
         for name in
-            self.names[..length].split(|byte| *byte == 0).filter(|name| (self.is_wanted)(name))
+            self.names[..length].split(|byte| *byte == 0).filter(|name| self.policy.keeps(name))
         {
             match fgetxattr(&file, name, &mut self.value[..]) {
                 Ok(NAMESPACED_CAPABILITY_LEN) | Err(Errno::OVERFLOW) if name == CAPABILITY => {}
@@ -153,8 +228,6 @@ impl XattrReader {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::XattrFlags;
-
     use super::*;
 
     #[test]
@@ -178,6 +251,32 @@ mod tests {
         assert_eq!(XattrReader::with_limit(300).read(&file).unwrap().len(), 2);
         let refused = XattrReader::with_limit(200).read(&file).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn each_policy_keeps_only_its_xattrs() {
+        use XattrPolicy::{CopyIn, Layer, Populate, VolumeData};
+        let policies = [
+            Layer,
+            VolumeData,
+            CopyIn { privileged: false },
+            CopyIn { privileged: true },
+            Populate { privileged: false },
+            Populate { privileged: true },
+        ];
+        for (name, expected) in [
+            ("user.a", [1, 1, 1, 1, 1, 1]),
+            ("user.overlay.redirect", [0, 1, 1, 1, 1, 1]),
+            ("system.posix_acl_access", [1, 1, 0, 0, 1, 1]),
+            ("security.capability", [1, 1, 0, 1, 0, 1]),
+            ("security.NTACL", [0, 1, 0, 0, 1, 1]),
+            ("security.selinux", [0, 0, 0, 0, 1, 1]),
+            ("trusted.overlay.opaque", [0, 1, 0, 0, 0, 1]),
+            ("trusted.SGI_ACL_FILE", [0, 0, 0, 0, 0, 1]),
+        ] {
+            let kept = policies.map(|policy| u8::from(policy.keeps(name.as_bytes())));
+            assert_eq!(kept, expected, "{name}");
+        }
     }
 
     #[test]

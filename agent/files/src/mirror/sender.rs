@@ -13,7 +13,8 @@ use super::wire::{Attributes, Decoder, Encoder, Tag};
 use super::{at, invalid};
 use crate::walk::ignore_missing;
 use crate::{
-    Entry, HardLinks, SafeDir, Source, Walk, XattrReader, has_reliable_ctime, kind, next_data,
+    Entry, HardLinks, SafeDir, Source, Walk, XattrPolicy, XattrReader, has_reliable_ctime, kind,
+    next_data,
 };
 
 /// Maximum length of one extent in bytes.
@@ -39,7 +40,7 @@ pub fn send(
         output: Encoder(output),
         dir: PathBuf::new(),
         links: HardLinks::new(),
-        xattrs: XattrReader::for_volumes(),
+        xattrs: XattrReader::with_policy(XattrPolicy::VolumeData),
         buffer: vec![0; MAX_EXTENT_BYTES],
     };
     sender.read_index()?;

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::wire::{Attributes, Encoder, Tag};
 use super::*;
+use crate::XattrPolicy::VolumeData;
 use crate::{Packer, SafeDir, Walk, XattrReader};
 
 /// A pass that treats every ctime as old enough.
@@ -44,8 +45,9 @@ fn describe(dir: &TempDir) -> Vec<String> {
         let first = first_links.entry(meta.ino()).or_insert(path.clone());
         let read = |output: &mut dyn io::Write| output.write_all(&fs::read(&full)?);
         let data = meta.is_file().then(|| stamp::hash(&mut io::sink(), read).unwrap());
-        let xattrs = (meta.is_file() || meta.is_dir())
-            .then(|| XattrReader::for_volumes().read(File::open(&full).unwrap()).unwrap());
+        let xattrs = (meta.is_file() || meta.is_dir()).then(|| {
+            XattrReader::with_policy(VolumeData).read(File::open(&full).unwrap()).unwrap()
+        });
         let attributes = (meta.mode(), meta.uid(), meta.gid(), meta.modified().unwrap(), xattrs);
         format!("{path:?} {first:?} {attributes:?} {data:?} {:?}", fs::read_link(&full).ok())
     };

@@ -6,18 +6,16 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, Dev, FileType, Gid, Mode, Timestamps, Uid, XattrFlags};
-use rustix::io::Errno;
+use rustix::fs::{self, AtFlags, Dev, FileType, Gid, Mode, Timestamps, Uid};
 
 use super::invalid;
 use super::wire::Attributes;
 use crate::free_space::FreeSpaceGuard;
-use crate::xattr::is_volume_data;
-use crate::{SafeDir, XattrReader, device, kind, remove_tree, split};
+use crate::{Metadata, SafeDir, SpecialFile, XattrPolicy, XattrReader, kind, remove_at, split};
 
 /// Mode of a directory until its attributes are set.
 const DIR_MODE: Mode = Mode::from_raw_mode(0o755);
@@ -33,7 +31,8 @@ pub(super) struct TreeWriter<'a> {
 impl<'a> TreeWriter<'a> {
     pub(super) fn new(root: &'a SafeDir) -> io::Result<Self> {
         let parent = (PathBuf::new(), root.open_dir_nofollow(Path::new(""))?);
-        let (space, xattrs) = (FreeSpaceGuard::new(), XattrReader::for_volumes());
+        let (space, xattrs) =
+            (FreeSpaceGuard::new(), XattrReader::with_policy(XattrPolicy::VolumeData));
         let mut writer = Self { root, parent, space, xattrs };
         writer.clear_xattrs(root)?;
         Ok(writer)
@@ -90,8 +89,7 @@ impl<'a> TreeWriter<'a> {
         target: &Path,
     ) -> io::Result<()> {
         let (parent, name) = self.locate(path)?;
-        replace(parent, name, || Ok(fs::symlinkat(target, parent, name)?))?;
-        set_owner_and_times(parent, name, attributes)
+        replace_with_special(parent, name, attributes, SpecialFile::Symlink(target))
     }
 
     pub(super) fn special(
@@ -118,26 +116,34 @@ impl<'a> TreeWriter<'a> {
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let (parent, name) = self.locate(path)?;
-        remove(parent, name)
+        remove_at(parent, name)
     }
 }
 
-/// Creates a FIFO, a socket or an [inert](device::inert) device.
+/// Creates a FIFO, a socket or an [inert](crate::device::inert) device.
 pub(super) fn create_special(
     parent: &SafeDir,
     name: &OsStr,
     attributes: &Attributes,
     number: Dev,
 ) -> io::Result<()> {
-    let kind = FileType::from_raw_mode(attributes.mode);
-    let number = match kind {
-        FileType::CharacterDevice | FileType::BlockDevice => device::inert(kind, number),
-        FileType::Fifo | FileType::Socket => 0,
-        _ => return Err(invalid("invalid file type")),
-    };
-    replace(parent, name, || Ok(fs::mknodat(parent, name, kind, Mode::empty(), number)?))?;
-    set_owner_and_times(parent, name, attributes)?;
-    Ok(fs::chmodat(parent, name, permissions(attributes), AtFlags::empty())?)
+    use FileType::{BlockDevice, CharacterDevice, Fifo, Socket};
+    match FileType::from_raw_mode(attributes.mode) {
+        kind @ (CharacterDevice | BlockDevice | Fifo | Socket) => {
+            replace_with_special(parent, name, attributes, SpecialFile::Node(kind, number))
+        }
+        _ => Err(invalid("invalid file type")),
+    }
+}
+
+fn replace_with_special(
+    parent: &SafeDir,
+    name: &OsStr,
+    attributes: &Attributes,
+    special: SpecialFile<'_>,
+) -> io::Result<()> {
+    replace(parent, name, || Ok(special.create(parent, name, Mode::empty())?))?;
+    special.finish_in_private_dir(parent, name, &Metadata { xattrs: None, ..metadata(attributes)? })
 }
 
 fn checked_split(path: &Path) -> io::Result<(&Path, &OsStr)> {
@@ -152,56 +158,28 @@ fn checked_split(path: &Path) -> io::Result<(&Path, &OsStr)> {
 fn replace<T>(parent: &SafeDir, name: &OsStr, create: impl Fn() -> io::Result<T>) -> io::Result<T> {
     match create() {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            remove(parent, name)?;
+            remove_at(parent, name)?;
             create()
         }
         created => created,
     }
 }
 
-fn remove(parent: &SafeDir, name: &OsStr) -> io::Result<()> {
-    match fs::unlinkat(parent, name, AtFlags::empty()) {
-        Ok(()) | Err(Errno::NOENT) => Ok(()),
-        Err(Errno::ISDIR) => {
-            let parent = format!("/proc/self/fd/{}", parent.as_fd().as_raw_fd());
-            remove_tree(&Path::new(&parent).join(name))
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Sets the attributes of a file or directory. The owner comes first, because changing it clears
-/// the setuid bit and file capabilities.
+/// Sets the attributes of a file or directory.
 pub(super) fn set_attributes(file: impl AsFd, attributes: &Attributes) -> io::Result<()> {
-    let (uid, gid) = owner(attributes)?;
-    fs::fchown(&file, Some(uid), Some(gid))?;
-    for (name, value) in attributes.xattrs.iter().filter(|(name, _)| is_volume_data(name)) {
-        fs::fsetxattr(&file, &name[..], value, XattrFlags::empty()).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot set an extended attribute: {error}"))
-        })?;
-    }
-    fs::fchmod(&file, permissions(attributes))?;
-    Ok(fs::futimens(&file, &timestamps(attributes))?)
+    metadata(attributes)?.apply(file)
 }
 
-fn set_owner_and_times(parent: &SafeDir, name: &OsStr, attributes: &Attributes) -> io::Result<()> {
-    let (uid, gid) = owner(attributes)?;
-    fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    Ok(fs::utimensat(parent, name, &timestamps(attributes), AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
-fn owner(attributes: &Attributes) -> io::Result<(Uid, Gid)> {
+fn metadata(attributes: &Attributes) -> io::Result<Metadata<'_>> {
     // To chown(2), -1 means "unchanged", which would leave the file owned by root.
     if attributes.uid == u32::MAX || attributes.gid == u32::MAX {
         return Err(invalid("invalid owner"));
     }
-    Ok((Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid)))
-}
-
-fn permissions(attributes: &Attributes) -> Mode {
-    Mode::from_raw_mode(attributes.mode & 0o7777)
-}
-
-fn timestamps(attributes: &Attributes) -> Timestamps {
-    Timestamps { last_access: attributes.mtime, last_modification: attributes.mtime }
+    let time = attributes.mtime;
+    Ok(Metadata {
+        owner: Some((Uid::from_raw(attributes.uid), Gid::from_raw(attributes.gid))),
+        mode: Mode::from_raw_mode(attributes.mode & 0o7777),
+        xattrs: Some((&attributes.xattrs, XattrPolicy::VolumeData)),
+        times: Some(Timestamps { last_access: time, last_modification: time }),
+    })
 }

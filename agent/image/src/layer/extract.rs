@@ -5,9 +5,11 @@
 //! contents and takes the new metadata.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::rc::Rc;
@@ -15,7 +17,7 @@ use std::sync::Arc;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
-use shoal_files::{device, remove_tree};
+use shoal_files::{SpecialFile, remove_at};
 
 use super::FreeSpaceGuard;
 use super::attributes;
@@ -141,31 +143,20 @@ impl Extractor {
             Name::Invalid => return Err(ExtractError::Whiteout { path: excerpt_bytes(&path) }),
         }
         let directory = self.directories.ensure(parent).map_err(io)?;
+        if let Some(special) = SpecialFile::from_entry(entry) {
+            return self.special(&directory, name, entry, special).map_err(io);
+        }
         match entry.kind {
             Kind::Directory => self.directory(&directory, &path, entry).map_err(io),
-            Kind::File => self.file(archive, &directory, &path, entry),
             Kind::HardLink => self.hard_link(&directory, &path, entry),
-            Kind::Symlink => {
-                self.replacing(&directory, name, |directory| {
-                    rustix::fs::symlinkat(entry.link.as_slice(), directory, name)
-                })
-                .map_err(io)?;
-                attributes::apply_at(&directory, name, entry, false).map_err(io)
-            }
-            Kind::CharDevice => {
-                self.node(&directory, name, entry, FileType::CharacterDevice).map_err(io)
-            }
-            Kind::BlockDevice => {
-                self.node(&directory, name, entry, FileType::BlockDevice).map_err(io)
-            }
-            Kind::Fifo => self.node(&directory, name, entry, FileType::Fifo).map_err(io),
+            _ => self.file(archive, &directory, &path, entry),
         }
     }
 
     fn root(&mut self, entry: &Entry) -> io::Result<()> {
         let root = self.directories.existing(b"")?;
         self.defer_time(b"", entry);
-        attributes::apply(&root, entry)
+        attributes::metadata(entry).apply(&root)
     }
 
     fn directory(&mut self, parent: &OwnedFd, path: &[u8], entry: &Entry) -> io::Result<()> {
@@ -177,7 +168,7 @@ impl Extractor {
         }
         self.remove_inherited_acls(parent, name)?;
         let handle = Rc::new(dir_handles::open_child(parent, name)?);
-        attributes::apply(&handle, entry)?;
+        attributes::metadata(entry).apply(&handle)?;
         self.directories.cache(path, &handle);
         self.defer_time(path, entry);
         Ok(())
@@ -240,10 +231,7 @@ impl Extractor {
                 })?;
             }
         }
-        let handle = OwnedFd::from(file);
-        attributes::apply(&handle, entry).map_err(io)?;
-        rustix::fs::futimens(&handle, &attributes::times(entry.mtime)).map_err(|e| io(e.into()))?;
-        Ok(())
+        attributes::metadata(entry).apply(&file).map_err(io)
     }
 
     /// Creates a hard link. The target is relative to the layer root and must be in the same layer.
@@ -294,20 +282,21 @@ impl Extractor {
         }
     }
 
-    fn node(
+    fn special(
         &mut self,
         directory: &OwnedFd,
         name: &[u8],
         entry: &Entry,
-        kind: FileType,
+        special: SpecialFile<'_>,
     ) -> io::Result<()> {
-        let number = rustix::fs::makedev(entry.device.0, entry.device.1);
-        let number = device::inert(kind, number);
+        let file_name = OsStr::from_bytes(name);
         self.replacing(directory, name, |directory| {
-            rustix::fs::mknodat(directory, name, kind, Mode::from_raw_mode(0o600), number)
+            special.create(directory, file_name, Mode::from_raw_mode(0o600))
         })?;
-        self.remove_inherited_acls(directory, name)?;
-        attributes::apply_at(directory, name, entry, true)
+        if entry.kind != Kind::Symlink {
+            self.remove_inherited_acls(directory, name)?;
+        }
+        special.finish_in_private_dir(directory, file_name, &attributes::metadata(entry))
     }
 
     /// Removes inherited ACLs, so that a new file has only the permissions in its entry.
@@ -330,11 +319,7 @@ impl Extractor {
             Err(Errno::EXIST) => {}
             result => return Ok(result?),
         }
-        match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
-            Ok(()) => {}
-            Err(Errno::ISDIR) => remove_tree(&attributes::proc_path(directory, name))?,
-            Err(error) => return Err(error.into()),
-        }
+        remove_at(directory, OsStr::from_bytes(name))?;
         self.directories.invalidate();
         Ok(create(directory)?)
     }

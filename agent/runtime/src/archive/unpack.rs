@@ -6,13 +6,10 @@ use std::os::fd::AsFd;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
-use rustix::fs::{
-    AtFlags, Dev, FileType, Gid, Mode, Uid, XattrFlags, fchmod, fchown, fsetxattr, futimens,
-    linkat, makedev, mkdirat, mknodat, renameat, symlinkat, unlinkat, utimensat,
-};
+use rustix::fs::{AtFlags, FileType, Mode, linkat, mkdirat, renameat, unlinkat};
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
-use shoal_files::{SafeDir, device, kind, split};
+use shoal_files::{Metadata, SafeDir, SpecialFile, XattrPolicy, kind, split};
 
 use super::{ArchiveError, PathResolver};
 
@@ -213,28 +210,16 @@ impl Unpacker<'_> {
         entry: &Entry,
         archive: &mut Archive<impl BufRead>,
     ) -> io::Result<bool> {
-        let special = match entry.kind {
-            Kind::Symlink => {
-                symlinkat(entry.target(), dir, name)?;
-                return self
-                    .set_special_metadata(dir, name, (FileType::Symlink, 0), entry)
-                    .map(|()| true);
-            }
-            Kind::Fifo => FileType::Fifo,
-            Kind::CharDevice => FileType::CharacterDevice,
-            Kind::BlockDevice => FileType::BlockDevice,
-            _ => {
-                let file = dir.create(name)?;
-                archive.write_file(entry, &file)?;
-                return self.set_metadata(&file, entry).map(|()| true);
-            }
+        let Some(special) = SpecialFile::from_entry(entry) else {
+            let file = dir.create(name)?;
+            archive.write_file(entry, &file)?;
+            return self.set_metadata(&file, entry).map(|()| true);
         };
-        let device = makedev(entry.device.0, entry.device.1);
-        let device = if special == FileType::Fifo { 0 } else { device::inert(special, device) };
-        match mknodat(dir, name, special, Mode::from_raw_mode(entry.mode), device) {
-            Ok(()) => self.set_special_metadata(dir, name, (special, device), entry).map(|()| true),
+        let metadata = self.metadata(entry);
+        match special.create(dir, name, metadata.mode) {
+            Ok(()) => special.finish_in_shared_dir(dir, name, &metadata).map(|()| true),
             // Devices cannot be created in a user namespace. Docker skips them too.
-            Err(Errno::PERM) if special != FileType::Fifo => Ok(false),
+            Err(Errno::PERM) if special.is_device() => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
@@ -279,9 +264,10 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// Returns the entry's owner if owners are preserved.
-    fn owner(&self, entry: &Entry) -> Option<(Uid, Gid)> {
-        self.keep_owners.then(|| (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid)))
+    /// Returns the entry's mode and times, and its owner if owners are preserved.
+    fn metadata(&self, entry: &Entry) -> Metadata<'static> {
+        let metadata = Metadata::from_entry(entry);
+        Metadata { owner: metadata.owner.filter(|_| self.keep_owners), ..metadata }
     }
 
     /// Returns whether a file may keep its setuid and setgid bits and capabilities. As with cp(1),
@@ -293,9 +279,6 @@ impl Unpacker<'_> {
 
     /// Sets the owner, mode, xattrs and times of an open file.
     fn set_metadata(&self, created: impl AsFd, entry: &Entry) -> io::Result<()> {
-        if let Some((uid, gid)) = self.owner(entry) {
-            fchown(&created, Some(uid), Some(gid))?;
-        }
         let keep_privileges = self.may_keep_privileges(&created, entry)?;
         let mut mode = Mode::from_raw_mode(entry.mode);
         // On a directory, these bits only control the ownership of new files.
@@ -306,42 +289,9 @@ impl Unpacker<'_> {
                 mode -= Mode::SGID;
             }
         }
-        // Set the mode after the owner, because chown clears the setuid bit.
-        fchmod(&created, mode)?;
-        set_xattrs(entry, &created, keep_privileges)?;
-        Ok(futimens(created, &entry.times())?)
+        let xattrs = Some((&entry.xattrs, XattrPolicy::CopyIn { privileged: keep_privileges }));
+        Metadata { mode, xattrs, ..self.metadata(entry) }.apply(created)
     }
-
-    /// Sets the owner and times of a symlink, FIFO or device.
-    fn set_special_metadata(
-        &self,
-        dir: &SafeDir,
-        name: &OsStr,
-        created: (FileType, Dev),
-        entry: &Entry,
-    ) -> io::Result<()> {
-        if let Some(owner) = self.owner(entry) {
-            dir.chown_special(name, created, owner)?;
-        }
-        Ok(utimensat(dir, name, &entry.times(), AtFlags::SYMLINK_NOFOLLOW)?)
-    }
-}
-
-/// Sets `user.*` xattrs and, if allowed, file capabilities. Other xattrs are specific to the source
-/// system.
-fn set_xattrs(entry: &Entry, file: impl AsFd, keep_privileges: bool) -> io::Result<()> {
-    for (name, value) in &entry.xattrs {
-        let is_kept =
-            name.starts_with(b"user.") || (keep_privileges && name == b"security.capability");
-        if !is_kept {
-            continue;
-        }
-        match fsetxattr(&file, &name[..], value, XattrFlags::empty()) {
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::PERM) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -13,12 +13,14 @@ use std::sync::Arc;
 use std::thread;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid,
-    XattrFlags, chmod, chownat, fchmod, fchown, fsetxattr, fstat, futimens, linkat, mkdirat,
-    mknodat, symlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, Uid, chmod,
+    chownat, fstat, linkat, mkdirat, utimensat,
 };
 use rustix::io::Errno;
-use shoal_files::{SafeDir, Source, XattrReader, device, has_holes, kind, next_data, split};
+use shoal_files::{
+    Metadata, SafeDir, Source, SpecialFile, XattrPolicy, XattrReader, has_holes, kind, next_data,
+    split,
+};
 
 use super::hash_cache::{self, FileHash, FileVersion, HashCache};
 use super::plan::{Content, CopyPlan, Item, modified};
@@ -216,14 +218,12 @@ impl Writer<'_> {
                         if sum.is_some_and(|sum| sum != hash_cache::hash_symlink(&target)) {
                             return Err(changed());
                         }
-                        symlinkat(target, &dir, name).map_err(os)?;
-                        self.set_metadata_at(&dir, name, item).map_err(io)
+                        self.add_special(&dir, name, item, SpecialFile::Symlink(&target))
+                            .map_err(io)
                     }
                     Source::Special => {
-                        let mode = Mode::RUSR | Mode::WUSR;
-                        let number = device::inert(item.kind, item.device);
-                        mknodat(&dir, name, item.kind, mode, number).map_err(os)?;
-                        self.set_metadata_at(&dir, name, item).map_err(io)
+                        let node = SpecialFile::Node(item.kind, item.device);
+                        self.add_special(&dir, name, item, node).map_err(io)
                     }
                     Source::Dir(_) | Source::Vanished => Err(changed()),
                 }
@@ -300,31 +300,37 @@ impl Writer<'_> {
         Ok(hash_cache::hash_content(&file, self.plan.stop())? == sum)
     }
 
-    /// Sets the owner, mode, xattrs and timestamps. The owner comes first because chown clears
-    /// setuid bits and file capabilities.
+    /// Sets the owner, mode, xattrs and timestamps.
     fn set_metadata(
         &mut self,
         file: BorrowedFd<'_>,
         item: &Item,
         xattr_source: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
-        if item.owner != (0, 0) {
-            set_owner(item, |owner, group| fchown(file, Some(owner), Some(group)))?;
+        let xattrs = xattr_source.map(|source| self.attributes.read(source)).transpose()?;
+        for value in xattrs.iter().flat_map(|xattrs| xattrs.values()) {
+            self.space.charge(file, value.len() as u64)?;
         }
-        fchmod(file, Mode::from_raw_mode(item.mode))?;
-        if let Some(xattr_source) = xattr_source {
-            for (name, value) in self.attributes.read(xattr_source)? {
-                self.space.charge(file, value.len() as u64)?;
-                ignore_unsupported(fsetxattr(file, &name[..], &value, XattrFlags::empty()))?;
-            }
-        }
-        Ok(futimens(file, &self.times(item))?)
+        let metadata = Metadata {
+            owner: (item.owner != (0, 0)).then(|| owner(item)),
+            mode: Mode::from_raw_mode(item.mode),
+            xattrs: xattrs.as_ref().map(|xattrs| (xattrs, XattrPolicy::Portable)),
+            times: Some(self.times(item)),
+        };
+        metadata.apply(file)
     }
 
-    /// Sets the metadata of a symlink, FIFO or device without opening it for I/O.
-    fn set_metadata_at(&self, dir: &SafeDir, name: &OsStr, item: &Item) -> io::Result<()> {
-        let nofollow = AtFlags::SYMLINK_NOFOLLOW;
-        set_owner(item, |owner, group| chownat(dir, name, Some(owner), Some(group), nofollow))?;
+    /// Creates a symlink, FIFO or device and sets its metadata without opening it for I/O.
+    fn add_special(
+        &self,
+        dir: &SafeDir,
+        name: &OsStr,
+        item: &Item,
+        special: SpecialFile<'_>,
+    ) -> io::Result<()> {
+        special.create(dir, name, Mode::RUSR | Mode::WUSR)?;
+        let ((uid, gid), nofollow) = (owner(item), AtFlags::SYMLINK_NOFOLLOW);
+        chownat(dir, name, Some(uid), Some(gid), nofollow)?;
         if item.kind != FileType::Symlink {
             // Go through a descriptor, because chmod by name would follow a symlink (fchmodat(2)).
             let node = dir.resolve(Path::new(name), OFlags::PATH, CONFINED)?;
@@ -366,14 +372,6 @@ impl Writer<'_> {
     }
 }
 
-fn set_owner(item: &Item, set: impl FnOnce(Uid, Gid) -> rustix::io::Result<()>) -> io::Result<()> {
-    Ok(set(Uid::from_raw(item.owner.0), Gid::from_raw(item.owner.1))?)
-}
-
-/// Ignores errors that mean that the filesystem does not support or permit the xattr.
-fn ignore_unsupported(result: rustix::io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(Errno::NOTSUP | Errno::PERM) | Ok(()) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+fn owner(item: &Item) -> (Uid, Gid) {
+    (Uid::from_raw(item.owner.0), Gid::from_raw(item.owner.1))
 }

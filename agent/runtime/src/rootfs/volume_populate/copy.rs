@@ -10,14 +10,15 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, SeekFrom, Stat, Uid, XattrFlags, fchmod, fchown, fgetxattr, flistxattr,
-    flistxattr_query, fsetxattr, futimens, linkat, mkdirat, mknodat, seek, symlinkat, syncfs,
-    utimensat,
+    AtFlags, FileType, SeekFrom, Stat, fgetxattr, flistxattr, flistxattr_query, linkat, mkdirat,
+    seek, syncfs,
 };
 use rustix::io::Errno;
 use shoal_files::free_space::FreeSpaceGuard;
 use shoal_files::fsync::sync;
-use shoal_files::{Entry, HardLinks, SafeDir, Walk, device, kind, mode, split, times};
+use shoal_files::{
+    Entry, HardLinks, Metadata, SafeDir, SpecialFile, Walk, XattrPolicy, kind, mode, split,
+};
 
 /// The setuid and setgid bits (inode(7)).
 const SETID_BITS: u32 = 0o6000;
@@ -26,7 +27,6 @@ const CHUNK_SIZE: usize = 4 << 20;
 /// Maximum number of files to fsync individually. Larger copies use syncfs, which also waits for
 /// unrelated writes.
 const MAX_INDIVIDUAL_SYNCS: usize = 64;
-const CAPABILITY: &[u8] = b"security.capability";
 
 /// Copies `from` into `to` durably and returns the number of top-level entries. Files that already
 /// exist are kept.
@@ -174,8 +174,8 @@ impl Copier<'_> {
             }
             self.links.add(stat, path)?;
         }
-        let number = device::inert(kind(stat), stat.st_rdev);
-        match kind(stat) {
+        let link;
+        let special = match kind(stat) {
             FileType::RegularFile => {
                 let Some(mut source) = dir.open_file(name)? else { return Ok(()) };
                 // Use an unnamed file so that it appears only when complete.
@@ -190,11 +190,14 @@ impl Copier<'_> {
                 self.apply_metadata(source, &created, stat)?;
                 return if is_named { Ok(()) } else { target.link_tmpfile(&created, name) };
             }
-            FileType::Symlink => symlinkat(dir.read_link(name)?, target, name)?,
-            special => mknodat(target, name, special, mode(stat), number)?,
-        }
-        target.chown_special(name, (kind(stat), number), owner(stat))?;
-        Ok(utimensat(target, name, &times(stat), AtFlags::SYMLINK_NOFOLLOW)?)
+            FileType::Symlink => {
+                link = dir.read_link(name)?;
+                SpecialFile::Symlink(&link)
+            }
+            other => SpecialFile::Node(other, stat.st_rdev),
+        };
+        special.create(target, name, mode(stat))?;
+        special.finish_in_shared_dir(target, name, &Metadata::from_stat(stat))
     }
 }
 
@@ -233,10 +236,6 @@ fn copy_content(
     }
 }
 
-fn owner(stat: &Stat) -> (Uid, Gid) {
-    (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid))
-}
-
 /// Copies the owner, mode, xattrs and times. Returns the size of the xattrs in bytes.
 pub(super) fn copy_metadata(
     source: impl AsFd,
@@ -244,18 +243,13 @@ pub(super) fn copy_metadata(
     stat: &Stat,
     keeps_capabilities: bool,
 ) -> io::Result<u64> {
-    let (uid, gid) = owner(stat);
-    fchown(&created, Some(uid), Some(gid))?;
-    // Set these after the owner, because chown clears the setuid bit and capabilities.
-    fchmod(&created, mode(stat))?;
-    let bytes = copy_attributes(source, &created, keeps_capabilities)?;
-    futimens(created, &times(stat))?;
-    Ok(bytes)
+    Metadata::from_stat(stat).apply(&created)?;
+    copy_attributes(source, created, XattrPolicy::Populate { privileged: keeps_capabilities })
 }
 
-/// Copies xattrs, including privileged xattrs only if `keeps_capabilities` is set. Xattrs that the
-/// destination does not support are skipped.
-fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> io::Result<u64> {
+/// Copies xattrs one at a time, because their total size has no limit. Call this after setting the
+/// owner, which clears capabilities.
+fn copy_attributes(from: impl AsFd, to: impl AsFd, policy: XattrPolicy) -> io::Result<u64> {
     let length = match flistxattr_query(&from) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(0),
         length => length?,
@@ -263,17 +257,12 @@ fn copy_attributes(from: impl AsFd, to: impl AsFd, keeps_capabilities: bool) -> 
     // 64 KiB is the kernel's maximum xattr value size (limits.h).
     let (mut names, mut value) = (vec![0u8; length], vec![0u8; 64 << 10]);
     let length = flistxattr(&from, &mut names[..])?;
-    // Filesystems and file servers trust `trusted.*` xattrs because only root can set them
-    // (xattr(7)).
-    let is_privileged = |name: &[u8]| name == CAPABILITY || name.starts_with(b"trusted.");
-    let is_kept = |name: &&[u8]| !name.is_empty() && (keeps_capabilities || !is_privileged(name));
+    let is_kept = |name: &&[u8]| !name.is_empty() && policy.keeps(name);
     let mut bytes = 0;
     for name in names[..length].split(|byte| *byte == 0).filter(is_kept) {
         let length = fgetxattr(&from, name, &mut value[..])?;
-        match fsetxattr(&to, name, &value[..length], XattrFlags::empty()) {
-            Ok(()) => bytes += (name.len() + length) as u64,
-            Err(Errno::OPNOTSUPP) => {}
-            Err(error) => return Err(error.into()),
+        if policy.set(&to, name, &value[..length])? {
+            bytes += (name.len() + length) as u64;
         }
     }
     Ok(bytes)
@@ -285,9 +274,11 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
     use std::thread;
 
-    use rustix::fs::{CWD, Mode, getxattr, setxattr};
+    use rustix::fs::{CWD, Mode, XattrFlags, getxattr, mknodat, setxattr};
 
     use super::*;
+
+    const CAPABILITY: &[u8] = b"security.capability";
 
     #[test]
     fn copy_preserves_contents_and_metadata() {

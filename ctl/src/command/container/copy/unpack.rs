@@ -13,13 +13,13 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail};
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, fchmod, fchown, fcntl_setfl, futimens,
-    mkdirat, open, symlinkat, utimensat,
+    AtFlags, FileType, Gid, Mode, OFlags, Timestamps, Uid, fcntl_setfl, futimens, mkdirat, open,
+    symlinkat, utimensat,
 };
 use rustix::io::Errno;
 use shoal_files::archive::{Archive, Entry, Kind};
 use shoal_files::platform::{fd_path, mode_from_bits};
-use shoal_files::{SafeDir, split};
+use shoal_files::{Metadata, SafeDir, split};
 
 use crate::host::atomic_file::{self, TempPath};
 use crate::host::untrusted_path::{ResolveMode, ResolvedPath, UntrustedDirs};
@@ -92,13 +92,9 @@ impl Destination {
             },
         };
         let created = self.dir.open_dir_nofollow(Path::new(&self.name))?;
-        if keep_all {
-            let (uid, gid) = owner(entry);
-            fchown(&created, Some(uid), Some(gid))?;
-        }
         // Keep the mode of an existing directory, which may hold private files.
         if is_new || keep_all {
-            fchmod(&created, mode_from_bits(entry_mode(entry, keep_all)))?;
+            Metadata { times: None, ..metadata(entry, keep_all) }.apply(&created)?;
         }
         Ok(is_new || keep_all)
     }
@@ -166,13 +162,7 @@ impl Destination {
         let file =
             fs::File::options().write(true).create_new(true).mode(0o600).open(part.path())?;
         archive.write_file(entry, &file)?;
-        if keep_all {
-            let (uid, gid) = owner(entry);
-            fchown(&file, Some(uid), Some(gid))?;
-        }
-        // Set the mode after `fchown`, which clears the setuid bit.
-        fchmod(&file, mode_from_bits(entry_mode(entry, keep_all)))?;
-        futimens(&file, &entry.times())?;
+        metadata(entry, keep_all).apply(&file)?;
         part.finish(&self.fd_path()?)
     }
 }
@@ -191,6 +181,16 @@ fn remove_copied_symlink(target: &Path, untrusted: &UntrustedDirs) -> io::Result
 
 fn owner(entry: &Entry) -> (Uid, Gid) {
     (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid))
+}
+
+/// Returns the metadata of a file or directory. The owner is set only if `keep_all` is.
+fn metadata(entry: &Entry, keep_all: bool) -> Metadata<'static> {
+    Metadata {
+        owner: keep_all.then(|| owner(entry)),
+        mode: mode_from_bits(entry_mode(entry, keep_all)),
+        xattrs: None,
+        times: Some(entry.times()),
+    }
 }
 
 /// Returns the entry's mode, without the special bits unless `keep_all` is set.
