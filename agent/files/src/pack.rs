@@ -16,7 +16,7 @@ use crate::platform::{fd_path, mode_bits};
 use crate::safe_dir::{SafeDir, kind};
 use crate::sparse::SparseReader;
 use crate::walk::{Entry, HardLinks, Walk};
-use crate::xattr::XattrReader;
+use crate::xattr::{XattrPolicy, XattrReader, is_encodable};
 
 const BLOCK: u64 = 512;
 /// The pax key prefix for extended attributes.
@@ -100,19 +100,33 @@ impl Source {
     }
 }
 
-/// A tar writer that preserves owners, permissions, mtimes in whole seconds, portable xattrs and
-/// hard links. Holes are written as zeros because other engines reject sparse headers.
+/// A tar writer that preserves owners, permissions, mtimes in whole seconds, xattrs and hard
+/// links. Holes are written as zeros because other engines reject sparse headers.
 pub struct Packer<W: Write> {
     output: W,
     /// The first archive path of each hard-linked file.
     links: HardLinks,
     attributes: XattrReader,
+    omitted_xattrs: usize,
 }
 
 impl<W: Write> Packer<W> {
-    /// Creates a packer that writes to `output`.
+    /// Creates a packer that writes to `output` and keeps [portable](XattrPolicy::Portable) xattrs.
     pub fn new(output: W) -> Self {
-        Self { output, links: HardLinks::new(), attributes: XattrReader::new() }
+        Self::with_policy(output, XattrPolicy::Portable)
+    }
+
+    /// Creates a packer that writes to `output` and keeps the xattrs of `policy`.
+    pub fn with_policy(output: W, policy: XattrPolicy) -> Self {
+        let attributes = XattrReader::with_policy(policy);
+        Self { output, links: HardLinks::new(), attributes, omitted_xattrs: 0 }
+    }
+
+    /// Returns the number of xattrs so far that the policy keeps, but whose names contain `=`,
+    /// which tar cannot represent.
+    #[must_use]
+    pub fn omitted_xattrs(&self) -> usize {
+        self.omitted_xattrs
     }
 
     /// Opens a walk entry with [`Source::from_entry_checked`] and adds it to the archive as `name`.
@@ -206,10 +220,16 @@ impl<W: Write> Packer<W> {
         Ok(self.output)
     }
 
-    /// Returns the pax records for the file's portable xattrs.
+    /// Returns the pax records for the file's xattrs.
     fn attributes(&mut self, file: impl AsFd) -> io::Result<Vec<Record>> {
-        let metadata = self.attributes.read(file)?.into_iter();
-        Ok(metadata.map(|(name, value)| ([XATTR_PREFIX, &name].concat(), value)).collect())
+        let mut records = Vec::new();
+        for (name, value) in self.attributes.read(file)? {
+            match is_encodable(&name) {
+                true => records.push(([XATTR_PREFIX, &name].concat(), value)),
+                false => self.omitted_xattrs += 1,
+            }
+        }
+        Ok(records)
     }
 
     fn add_file(

@@ -191,6 +191,29 @@ fn extracts_only_complete_and_confined_archives() {
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }
 
+/// When run as root, also covers `security.*` and `trusted.*`.
+#[test]
+fn export_and_import_keep_the_xattrs_that_a_move_keeps() {
+    let (source, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = File::create(source.path().join("file")).unwrap();
+    let mut kept = vec!["user.a", "user.overlay.opaque"];
+    if rustix::process::geteuid().is_root() {
+        kept.extend(["security.NTACL", "trusted.overlay.opaque"]);
+    }
+    // A reader would take `user.a=b` for another value of `user.a`.
+    for name in kept.iter().chain(&["user.a=b"]) {
+        rustix::fs::fsetxattr(&file, *name, b"value", XattrFlags::empty()).unwrap();
+    }
+    let (root, mut packer) = (open(&source), Packer::with_policy(Vec::new(), VolumeData));
+    let entry = Walk::new(&root).next().unwrap().unwrap();
+    packer.add_entry(&entry.path, &entry).unwrap();
+    assert_eq!(packer.omitted_xattrs(), 1);
+    extract(&open(&copy), &mut &packer.finish().unwrap()[..]).unwrap();
+    let imported = File::open(copy.path().join("file")).unwrap();
+    let expected = kept.iter().map(|name| (name.as_bytes().to_vec(), b"value".to_vec())).collect();
+    assert_eq!(XattrReader::with_policy(VolumeData).read(imported).unwrap(), expected);
+}
+
 #[test]
 fn only_harmless_devices_keep_their_numbers() {
     if shoal_prereq::lacks_root() {

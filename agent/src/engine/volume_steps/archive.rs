@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use shoal_files::{Packer, SafeDir, Source, Walk, mirror};
+use shoal_files::{Packer, SafeDir, Source, Walk, XattrPolicy, mirror};
 use shoal_proto::v1::{ExportVolumeRequest, VolumeOperationKind, VolumePhase};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -44,7 +44,7 @@ impl VolumeSteps {
         .await??;
         Ok(chunks::produce(move |output| {
             let (root, top) = (SafeDir::from_path(&path)?, Path::new(""));
-            let mut packer = Packer::new(output);
+            let mut packer = Packer::with_policy(output, XattrPolicy::VolumeData);
             packer.add(top, &root.stat()?, Source::Dir(root.open_dir_nofollow(top)?))?;
             let mut walk = Walk::new(&root);
             while let Some(entry) = walk.next()? {
@@ -56,6 +56,10 @@ impl VolumeSteps {
                 return Err(io::Error::other(
                     "the volume was removed or replaced during the export",
                 ));
+            }
+            if let count @ 1.. = packer.omitted_xattrs() {
+                let volume = path.display();
+                tracing::warn!(%volume, count, "export omits xattrs that have `=` in their names");
             }
             packer.finish().map(drop)
         }))
