@@ -25,6 +25,7 @@ pub mod mirror;
 #[cfg(target_os = "linux")]
 mod mount_table;
 mod pack;
+pub mod path_walk;
 pub mod platform;
 #[cfg(target_os = "linux")]
 pub mod preexisting_symlinks;

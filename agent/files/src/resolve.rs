@@ -14,11 +14,10 @@ use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, openat2, readlinka
 use rustix::io::Errno;
 
 use crate::kind;
+use crate::path_walk::MAX_SYMLINKS;
 
 /// Maximum path length in bytes, excluding the terminating NUL (limits.h).
 pub const MAX_PATH: usize = 4095;
-/// Maximum number of symlinks followed in one lookup (path_resolution(7)).
-pub(crate) const MAX_LINKS: usize = 40;
 /// Maximum number of components resolved in user space, including those of symlink targets. Equals
 /// the most that a single path can have.
 const MAX_COMPONENTS: usize = MAX_PATH.div_ceil(2);
@@ -137,7 +136,7 @@ impl Resolver<'_> {
     /// `nosymfollow` mounts, and trailing symlinks restricted by `fs.protected_symlinks`.
     fn check_link(&mut self, mut name: Vec<u8>) -> io::Result<()> {
         self.links += 1;
-        if self.links > MAX_LINKS {
+        if self.links > MAX_SYMLINKS {
             return Err(Errno::LOOP.into());
         }
         if self.pending.iter().any(|name| !name.is_empty()) {

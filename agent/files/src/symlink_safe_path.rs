@@ -4,9 +4,9 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{
     CWD, FileType, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstat, fstatfs, mkdirat, openat,
@@ -14,7 +14,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use crate::resolve::MAX_LINKS;
+use crate::path_walk::{PathWalk, Step};
 use crate::{is_planted, kind, resolve};
 
 /// Mount flag that disables following symlinks (statfs(2)).
@@ -52,51 +52,40 @@ impl TracedPath {
     /// path, regardless of `fs.protected_symlinks`.
     pub fn trace(path: &Path) -> io::Result<Self> {
         let mut traced = Self { resolved: PathBuf::new(), links: Vec::new(), is_magic: false };
-        let mut rest = std::path::absolute(path)?;
+        let mut walk = PathWalk::new(&std::path::absolute(path)?);
         // `None` once a component does not exist.
         let mut current = None;
-        loop {
-            let mut parts = rest.components();
-            let Some(next) = parts.next() else { return Ok(traced) };
-            let mut after = parts.as_path().to_owned();
-            match next {
-                Component::CurDir | Component::Prefix(_) => {}
-                Component::RootDir => {
+        while let Some(step) = walk.next() {
+            match step {
+                Step::Root => {
                     traced.resolved = PathBuf::from("/");
                     current = Some(open_no_symlinks(&traced.resolved)?);
                 }
-                Component::ParentDir => {
+                Step::Parent => {
                     current.ok_or(Errno::NOENT)?;
                     traced.resolved.pop();
                     current = Some(open_no_symlinks(&traced.resolved)?);
                 }
-                Component::Normal(name) => match lookup(current.as_ref(), name)? {
+                Step::Name(name) => match lookup(current.as_ref(), &name)? {
                     Lookup::Other(found) => {
                         traced.resolved.push(name);
                         current = found;
                     }
-                    Lookup::Symlink(_) if traced.links.len() == MAX_LINKS => {
-                        return Err(Errno::LOOP.into());
-                    }
                     Lookup::Symlink(target) => {
-                        after = target.components().chain(after.components()).collect();
+                        walk.follow(&target)?;
                         traced.links.push(Symlink { path: traced.resolved.join(name), target });
                     }
                     Lookup::MagicLink => {
-                        traced.links.push(Symlink {
-                            path: traced.resolved.join(name),
-                            target: PathBuf::new(),
-                        });
-                        return Ok(Self {
-                            resolved: traced.resolved.join(rest),
-                            is_magic: true,
-                            ..traced
-                        });
+                        traced.resolved.push(name);
+                        let path = traced.resolved.clone();
+                        traced.links.push(Symlink { path, target: PathBuf::new() });
+                        walk.for_each(|step| traced.resolved.push(step.as_os_str()));
+                        return Ok(Self { is_magic: true, ..traced });
                     }
                 },
             }
-            rest = after;
         }
+        Ok(traced)
     }
 
     /// Returns the ancestors of the resolved path and of each symlink, possibly with duplicates.
@@ -145,6 +134,33 @@ pub fn open_no_symlinks(path: &Path) -> io::Result<OwnedFd> {
     open(OFlags::DIRECTORY).or_else(|_| open(OFlags::empty()))
 }
 
+/// How a symlink has to be followed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SymlinkKind {
+    /// By resolving its text.
+    Plain,
+    /// By the kernel, because it is in /proc and its text may not be a usable path.
+    Magic,
+}
+
+impl SymlinkKind {
+    /// Classifies a symlink that was opened with `O_PATH` and `O_NOFOLLOW`.
+    ///
+    /// # Errors
+    ///
+    /// Returns ELOOP, as the kernel does, if the symlink is on a `nosymfollow` mount.
+    pub fn of(link: impl AsFd) -> Result<Self, Errno> {
+        let mount = fstatfs(link)?;
+        if mount.f_type == PROC_SUPER_MAGIC {
+            Ok(Self::Magic)
+        } else if mount.f_flags as u64 & ST_NOSYMFOLLOW != 0 {
+            Err(Errno::LOOP)
+        } else {
+            Ok(Self::Plain)
+        }
+    }
+}
+
 enum Lookup {
     Symlink(PathBuf),
     MagicLink,
@@ -164,12 +180,8 @@ fn lookup(dir: Option<&OwnedFd>, name: &OsStr) -> io::Result<Lookup> {
     if kind(&stat) != FileType::Symlink {
         return Ok(Lookup::Other(Some(found)));
     }
-    let mount = fstatfs(&found)?;
-    if mount.f_type == PROC_SUPER_MAGIC {
+    if SymlinkKind::of(&found)? == SymlinkKind::Magic {
         return Ok(Lookup::MagicLink);
-    }
-    if mount.f_flags as u64 & ST_NOSYMFOLLOW != 0 {
-        return Err(Errno::LOOP.into());
     }
     if is_planted(&stat, &fstat(dir)?) {
         let name = name.display();

@@ -8,12 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use rustix::io::Errno;
+use shoal_files::path_walk::{PathWalk, Step};
 
 use crate::host::user;
 
-/// Maximum number of symlinks to follow, as in the kernel (path_resolution(7)).
-const MAX_SYMLINKS: usize = 40;
 /// Write permission bits for the group and others.
 const OTHERS_WRITE: u32 = 0o022;
 /// The sticky bit: only an entry's owner can rename or delete it (inode(7)).
@@ -48,28 +46,17 @@ pub(crate) fn check(dir: &Path, flag: &str) -> anyhow::Result<()> {
 
 /// Returns every directory and symlink traversed while resolving `dir`, and the resolved path.
 fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
-    let names = |path: &Path| {
-        let names = path.components().rev().map(|name| name.as_os_str().to_owned());
-        names.collect::<Vec<_>>()
-    };
-    let (mut steps, mut at, mut links) = (Vec::new(), PathBuf::new(), 0);
-    let mut left = names(dir);
-    while let Some(name) = left.pop() {
-        if name == ".." {
+    let (mut steps, mut at, mut walk) = (Vec::new(), PathBuf::new(), PathWalk::new(dir));
+    while let Some(step) = walk.next() {
+        if step == Step::Parent {
             at.pop();
             continue;
         }
         // A root component resets the path.
-        let next = at.join(name);
+        let next = at.join(step.as_os_str());
         steps.push(next.clone());
         match fs::read_link(&next) {
-            Ok(target) => {
-                links += 1;
-                if links > MAX_SYMLINKS {
-                    return Err(Errno::LOOP.into());
-                }
-                left.extend(names(&target));
-            }
+            Ok(target) => walk.follow(&target)?,
             // Not a symlink.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => at = next,
             Err(error) => return Err(error),

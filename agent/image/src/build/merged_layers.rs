@@ -5,23 +5,21 @@
 //! is a single directory in which they have no special meaning, and its symlinks must not escape
 //! it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
-use rustix::io::Errno;
+use shoal_files::path_walk::{PathWalk, Step};
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_files::{MAX_PATH, MemoryBudget, SafeDir, Source, kind, regular};
 
 use crate::layer::{OPAQUE, is_whiteout, xattr_first_byte};
 
-/// Maximum number of symlinks followed in one lookup, as in the kernel.
-const MAX_SYMLINKS: usize = 40;
 /// Maximum size in bytes of a file that is read into memory, such as a Dockerfile or /etc/passwd.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 /// Maximum number of directory descriptors open along one path. The image's author controls both
@@ -254,25 +252,27 @@ impl Dir {
         follow_last: bool,
         links: &mut Vec<PathBuf>,
     ) -> io::Result<ResolvedPath> {
-        let mut todo: VecDeque<OsString> = parts(path).collect();
+        let mut todo = PathWalk::new(path);
         let mut at: Vec<(OsString, Self)> = Vec::new();
-        while let Some(name) = todo.pop_front() {
-            if name == ".." {
-                if at.pop().is_none() && self.is_context {
+        while let Some(step) = todo.next() {
+            let Step::Name(name) = step else {
+                if step == Step::Root {
+                    at.clear();
+                } else if at.pop().is_none() && self.is_context {
                     return Err(io::Error::other("path leads out of the context"));
                 }
                 continue;
-            }
+            };
             let dir = at.last().map_or(self, |(_, dir)| dir);
             let mut path: PathBuf = at.iter().map(|(name, _)| name).chain([&name]).collect();
             check_path_length(&path)?;
             let Some(found) = dir.lookup(&name)? else {
                 // The remaining components do not exist, so resolve them lexically.
-                for name in todo {
-                    if name == ".." {
+                for step in todo {
+                    if step == Step::Parent {
                         path.pop();
                     } else {
-                        path.push(name);
+                        path.push(step.as_os_str());
                         check_path_length(&path)?;
                     }
                 }
@@ -283,23 +283,17 @@ impl Dir {
                     let inner = dir.enter(&name)?;
                     at.push((name, inner));
                 }
-                FileType::Symlink if follow_last || !todo.is_empty() => {
-                    links.push(path.clone());
-                    if links.len() > MAX_SYMLINKS {
-                        return Err(Errno::LOOP.into());
-                    }
+                FileType::Symlink if follow_last || !todo.is_finished() => {
                     let target = tree.read_link(found.layer, &path)?;
-                    if target.is_absolute() {
-                        if self.is_context {
-                            let message =
-                                format!("symlink {} points out of the context", path.display());
-                            return Err(io::Error::other(message));
-                        }
-                        at.clear();
+                    todo.follow(&target)?;
+                    if target.is_absolute() && self.is_context {
+                        let message =
+                            format!("symlink {} points out of the context", path.display());
+                        return Err(io::Error::other(message));
                     }
-                    parts(&target).rev().for_each(|part| todo.push_front(part));
+                    links.push(path);
                 }
-                _ if todo.is_empty() => {
+                _ if todo.is_finished() => {
                     return Ok(ResolvedPath { path, found: Some(found), dir: None });
                 }
                 _ => return Err(io::ErrorKind::NotADirectory.into()),
@@ -318,15 +312,6 @@ pub(super) fn check_path_length(path: &Path) -> io::Result<()> {
     }
     let message = format!("path is longer than {MAX_PATH} bytes");
     Err(io::Error::new(io::ErrorKind::InvalidFilename, message))
-}
-
-/// Returns the normal and `..` components of `path`.
-fn parts(path: &Path) -> impl DoubleEndedIterator<Item = OsString> {
-    path.components().filter_map(|part| match part {
-        Component::Normal(name) => Some(name.to_owned()),
-        Component::ParentDir => Some(OsString::from("..")),
-        _ => None,
-    })
 }
 
 fn ignore_missing<T>(found: io::Result<T>) -> io::Result<Option<T>> {

@@ -16,15 +16,13 @@ use std::path::{Component, Path, PathBuf};
 use oci_spec::runtime::Mount;
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, readlinkat, statx};
 use rustix::io::Errno;
+use shoal_files::path_walk::MAX_SYMLINKS;
 use shoal_files::shared_dirs::SharedDirs;
 use shoal_files::truncate_text::excerpt;
 
 use crate::rootfs::root_dir::{Root, is_procfs};
 use crate::spec::{TRUSTED_SYMLINKS, has_option};
 use crate::sys;
-
-/// Maximum number of symlinks followed in one lookup (path_resolution(7)).
-pub(crate) const MAX_SYMLINKS: usize = 40;
 
 /// Work budget for resolving all mount points, a few seconds of CPU time. Each component costs one
 /// step per parent directory and per 16 mounts. Without it, a crafted image could take hours, and

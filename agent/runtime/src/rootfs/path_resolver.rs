@@ -6,14 +6,15 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, OFlags, ResolveFlags, StatxFlags, statx};
 use rustix::io::Errno;
 use shoal_files::SafeDir;
+use shoal_files::path_walk::{PathWalk, Step};
 use shoal_files::writable_dirs::WritableDirs;
 
-use crate::init::nested_mounts::{MAX_SYMLINKS, read_link};
+use crate::init::nested_mounts::read_link;
 use crate::rootfs::root_dir::is_procfs;
 
 pub(crate) struct PathResolver {
@@ -150,8 +151,8 @@ impl PathResolver {
     }
 
     fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<MountBoundary>)> {
-        let (mut current, mut followed) = (PathBuf::from("/"), Vec::new());
-        self.walk(path, &mut current, &mut followed)?;
+        let mut followed = Vec::new();
+        let current = self.walk(path, &mut followed)?;
         let nearest = current
             .ancestors()
             .find_map(|ancestor| self.open_no_symlinks(ancestor, OFlags::PATH).ok());
@@ -190,34 +191,27 @@ impl PathResolver {
         }
     }
 
-    /// Resolves `path` from `current`, recording each symlink's parent directory and path in
-    /// `followed`.
-    fn walk(
-        &self,
-        path: &Path,
-        current: &mut PathBuf,
-        followed: &mut Vec<(OwnedFd, PathBuf)>,
-    ) -> io::Result<()> {
-        for part in path.components() {
-            match part {
-                Component::RootDir => *current = "/".into(),
-                Component::ParentDir => drop(current.pop()),
-                Component::CurDir | Component::Prefix(_) => {}
-                Component::Normal(name) => {
-                    let dir = self.open_no_symlinks(current, OFlags::PATH).ok();
-                    let found = dir.and_then(|dir| Some((read_link(&dir, name)?, dir)));
+    /// Resolves `path`, recording each symlink's parent directory and path in `followed`.
+    fn walk(&self, path: &Path, followed: &mut Vec<(OwnedFd, PathBuf)>) -> io::Result<PathBuf> {
+        let (mut current, mut walk) = (PathBuf::from("/"), PathWalk::new(path));
+        while let Some(step) = walk.next() {
+            match step {
+                Step::Root => current = "/".into(),
+                Step::Parent => drop(current.pop()),
+                Step::Name(name) => {
+                    let dir = self.open_no_symlinks(&current, OFlags::PATH).ok();
+                    let found = dir.and_then(|dir| Some((read_link(&dir, &name)?, dir)));
                     match found {
                         None => current.push(name),
-                        Some(_) if followed.len() == MAX_SYMLINKS => return Err(Errno::LOOP.into()),
                         Some((target, dir)) => {
+                            walk.follow(&target)?;
                             followed.push((dir, current.join(name)));
-                            self.walk(&target, current, followed)?;
                         }
                     }
                 }
             }
         }
-        Ok(())
+        Ok(current)
     }
 
     fn open_no_symlinks(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {

@@ -9,17 +9,15 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Mode, Stat, mkdir};
 use rustix::io::Errno;
+use shoal_files::path_walk::{PathWalk, Step};
 use shoal_files::platform::file_id;
 use shoal_files::{is_planted, kind, regular_at};
 
 use self::handle::Handle;
-
-/// Maximum number of symlinks followed per path (path_resolution(7)).
-const MAX_SYMLINKS: usize = 40;
 
 /// A device and inode number.
 pub(super) type FileId = (u64, u64);
@@ -135,23 +133,27 @@ struct Walk<'a> {
     /// Index of the untrusted level that resolution may not leave, set once a symlink inside it is
     /// followed.
     floor: Option<usize>,
-    /// Remaining components, in reverse order.
-    rest: Vec<OsString>,
-    links: usize,
+    rest: PathWalk,
 }
 
 pub(super) fn walk(path: &Path, mode: ResolveMode, rules: &dyn Rules) -> io::Result<ResolvedPath> {
     if path.as_os_str().is_empty() {
         return Err(Errno::NOENT.into());
     }
-    let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: Vec::new(), links: 0 };
+    let mut walk = Walk { rules, levels: Vec::new(), floor: None, rest: PathWalk::new(path) };
     walk.begin(Handle::start(if path.is_absolute() { "/" } else { "." })?)?;
-    walk.prepend(path);
     let found = loop {
-        let name = walk.rest.pop().unwrap_or_else(|| ".".into());
-        if name == ".." {
-            walk.go_up()?;
-        } else if let Some(found) = walk.step(name, mode)? {
+        let name = match walk.rest.next() {
+            // An absolute path or symlink target has already restarted the walk.
+            Some(Step::Root) => continue,
+            Some(Step::Parent) => {
+                walk.go_up()?;
+                continue;
+            }
+            Some(Step::Name(name)) => name,
+            None => ".".into(),
+        };
+        if let Some(found) = walk.step(name, mode)? {
             break found;
         }
     };
@@ -195,13 +197,6 @@ impl Walk<'_> {
         &self.levels[self.levels.len() - 1]
     }
 
-    fn prepend(&mut self, path: &Path) {
-        let parts = path
-            .components()
-            .filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
-        self.rest.extend(parts.rev().map(|part| part.as_os_str().to_owned()));
-    }
-
     fn escape_error(&self, floor: usize) -> io::Error {
         io::Error::other(SymlinkEscape(self.levels[floor].real.clone()))
     }
@@ -219,7 +214,7 @@ impl Walk<'_> {
 
     /// Resolves one component. Returns `Some` after the last one.
     fn step(&mut self, name: OsString, mode: ResolveMode) -> io::Result<Option<ResolvedPath>> {
-        let is_last = self.rest.is_empty();
+        let is_last = self.rest.is_finished();
         let opened = match self.current().dir.child(&name) {
             Err(Errno::NOENT) if mode == ResolveMode::CreateDirs => self.create_dir(&name)?,
             Err(Errno::NOENT) if is_last => return self.finish(name, None, false).map(Some),
@@ -252,10 +247,6 @@ impl Walk<'_> {
         link: &Handle,
         found: &Stat,
     ) -> io::Result<Option<ResolvedPath>> {
-        self.links += 1;
-        if self.links > MAX_SYMLINKS {
-            return Err(Errno::LOOP.into());
-        }
         if is_planted(found, &self.current().stat) {
             return Err(planted_error(&self.current().real.join(name)));
         }
@@ -278,7 +269,7 @@ impl Walk<'_> {
                 self.levels.truncate(floor + 1);
             }
         }
-        self.prepend(target);
+        self.rest.follow(target)?;
         Ok(None)
     }
 
@@ -288,9 +279,11 @@ impl Walk<'_> {
         name: OsString,
         opened: Handle,
     ) -> io::Result<Option<ResolvedPath>> {
+        // The link counts against the limit, but adds no components.
+        self.rest.follow(Path::new(""))?;
         let found = opened.stat()?;
         if kind(&found) != FileType::Directory {
-            return match self.rest.is_empty() {
+            return match self.rest.is_finished() {
                 true => self.finish(name, Some((opened, found)), true).map(Some),
                 false => Err(Errno::NOTDIR.into()),
             };

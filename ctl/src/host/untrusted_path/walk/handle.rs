@@ -5,8 +5,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::PathBuf;
 use std::{fs, io};
 
-use rustix::fs::{CWD, Mode, OFlags, PROC_SUPER_MAGIC, Stat, fstat, fstatfs, openat, readlinkat};
+use rustix::fs::{CWD, Mode, OFlags, Stat, fstat, openat, readlinkat};
 use rustix::io::Errno;
+use shoal_files::symlink_safe_path::SymlinkKind;
 
 /// A file, directory or symlink.
 #[derive(Debug)]
@@ -36,7 +37,7 @@ impl Handle {
     /// Opens the target of this symlink, the entry `name` of `dir`, if it is in /proc. The text of
     /// such a magic link is not a usable path.
     pub(super) fn magic_target(&self, dir: &Self, name: &OsStr) -> io::Result<Option<Self>> {
-        if fstatfs(&self.0)?.f_type != PROC_SUPER_MAGIC {
+        if SymlinkKind::of(&self.0)? == SymlinkKind::Plain {
             return Ok(None);
         }
         Ok(Some(Self(openat(&dir.0, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)))
@@ -46,7 +47,9 @@ impl Handle {
         fstat(&self.0)
     }
 
+    /// Reads this symlink in order to follow it. Fails with ELOOP on a `nosymfollow` mount.
     pub(super) fn read_link(&self) -> Result<CString, Errno> {
+        SymlinkKind::of(&self.0)?;
         readlinkat(&self.0, c"", Vec::new())
     }
 

@@ -116,3 +116,26 @@ fn fifo_in_untrusted_directory_is_not_opened() {
     rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
     assert!(walk(&pipe, ResolveMode::Follow, &host).unwrap().read().is_err());
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn symlink_on_nosymfollow_mount_is_not_followed() {
+    use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+    // The first directory is trusted, and the second is not.
+    for dir in ["other", "app"] {
+        let host = Host::new();
+        let at = host.top.join(dir);
+        if let Err(error) = mount("tmpfs", &at, "tmpfs", MountFlags::NOSYMFOLLOW, None) {
+            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{error}");
+            println!("SKIPPED: needs root");
+            return;
+        }
+        symlink(".", at.join("link")).unwrap();
+        let [followed, itself] = [ResolveMode::Follow, ResolveMode::NoFollow]
+            .map(|mode| walk(&at.join("link"), mode, &host).map(drop));
+        unmount(&at, UnmountFlags::DETACH).unwrap();
+        assert_eq!(Errno::from_io_error(&followed.unwrap_err()), Some(Errno::LOOP), "{dir}");
+        itself.unwrap();
+    }
+}
