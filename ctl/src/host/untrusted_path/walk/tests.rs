@@ -122,15 +122,14 @@ fn fifo_in_untrusted_directory_is_not_opened() {
 fn symlink_on_nosymfollow_mount_is_not_followed() {
     use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
+    if shoal_prereq::lacks_root() {
+        return;
+    }
     // The first directory is trusted, and the second is not.
     for dir in ["other", "app"] {
         let host = Host::new();
         let at = host.top.join(dir);
-        if let Err(error) = mount("tmpfs", &at, "tmpfs", MountFlags::NOSYMFOLLOW, None) {
-            assert!(std::env::var_os("SHOAL_REQUIRE_PRIVILEGED").is_none(), "{error}");
-            println!("SKIPPED: needs root");
-            return;
-        }
+        mount("tmpfs", &at, "tmpfs", MountFlags::NOSYMFOLLOW, None).unwrap();
         symlink(".", at.join("link")).unwrap();
         let [followed, itself] = [ResolveMode::Follow, ResolveMode::NoFollow]
             .map(|mode| walk(&at.join("link"), mode, &host).map(drop));
