@@ -2,6 +2,7 @@
 //!
 //! May depend on the API messages, `units` and `text`.
 
+mod accessors;
 pub mod colocation;
 pub mod command;
 pub mod docker_socket;

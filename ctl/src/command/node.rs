@@ -108,7 +108,7 @@ fn filter(text: &str) -> Result<Filter, FilterError> {
 }
 
 fn matches(filters: &[Filter], node: &Node) -> bool {
-    let spec = node.spec.clone().unwrap_or_default();
+    let spec = node.spec();
     passes_filters(filters, |Filter { key, value }| match *key {
         "name" => spec.name.starts_with(value.as_str()),
         "id" => node.id.starts_with(value.as_str()),
@@ -321,9 +321,9 @@ const TABLE: Table<'_> = Table {
 
 /// Builds a node's table row. `current_id` is the ID of the current node.
 fn row(node: &Node, current_id: &str) -> Row {
-    let spec = node.spec.clone().unwrap_or_default();
-    let status = node.status.clone().unwrap_or_default();
-    let host = node.description.clone().unwrap_or_default();
+    let spec = node.spec();
+    let status = node.status();
+    let host = node.description();
     let (role, manager) = match node.manager() {
         ManagerState::Leader => ("leader", "Leader"),
         ManagerState::Reachable => ("manager", "Reachable"),

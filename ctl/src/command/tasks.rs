@@ -166,8 +166,8 @@ const TABLE: Table<'_> = Table {
 };
 
 fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
-    let status = task.status.clone().unwrap_or_default();
-    let container = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let status = task.status();
+    let container = task.spec().container();
     // The status predates the node going down, and no stop reason has been set.
     let is_lost = node.is_down && !state(task).is_terminal();
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
@@ -197,7 +197,7 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
 /// message.
 fn current(task: &Task, no_trunc: bool) -> String {
     let state = state(task);
-    let status = task.status.clone().unwrap_or_default();
+    let status = task.status();
     let word = capitalized(&state.to_string());
     let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
     let detail = match state {

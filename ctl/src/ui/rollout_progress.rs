@@ -53,7 +53,7 @@ pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedSer
     let update = service.update.as_ref().map_or(UpdateState::None, |update| update.state());
     AwaitedService {
         id: service.id.clone(),
-        name: service.spec.clone().unwrap_or_default().name,
+        name: service.spec().name.clone(),
         spec_version: service.spec_version,
         job_iteration: service.job.as_ref().map_or(0, |job| job.iteration),
         since,

@@ -273,7 +273,7 @@ fn options(
     sources: &MountSources<'_>,
 ) -> Result<ContainerOptions, String> {
     let own = image.config().clone().unwrap_or_default();
-    let limits = spec.limits.clone().unwrap_or_default();
+    let limits = spec.limits();
     let security = security::parse(&spec.security)?;
     let cwd = match spec.working_dir.as_str() {
         "" => own.working_dir().clone().unwrap_or_default(),
@@ -306,7 +306,7 @@ fn options(
         annotations: spec.annotations.clone().into_iter().collect(),
         ..ContainerOptions::default()
     };
-    limits::apply_limits(&mut options, &limits)?;
+    limits::apply_limits(&mut options, limits)?;
     Ok(options)
 }
 

@@ -129,15 +129,15 @@ fn is_dns_name(text: &str) -> bool {
 
 /// Builds the request that reports a container's cluster networks and names to the managers.
 pub(super) fn request(record: &ContainerRecord, running: bool) -> SetContainerNetworksRequest {
-    let config = record.config.clone().unwrap_or_default();
-    let wanted = cluster_networks(&config).into_iter().map(|one| NetworkAttachmentSpec {
+    let config = record.config();
+    let wanted = cluster_networks(config).into_iter().map(|one| NetworkAttachmentSpec {
         network_id: one.network,
         aliases: one.aliases,
         address: one.address,
         address6: one.address6,
         interface: None,
     });
-    let hostname = container::hostname(&record.id, &config.spec.unwrap_or_default());
+    let hostname = container::hostname(&record.id, config.spec());
     SetContainerNetworksRequest {
         container_id: record.id.clone(),
         names: names(&record.id, &config.name, hostname),
@@ -404,7 +404,7 @@ impl StandaloneContainers {
         record: &ContainerRecord,
         known: &BTreeMap<String, net::Network>,
     ) -> Vec<(ContainerNetwork, Option<Attachment>)> {
-        let config = record.config.clone().unwrap_or_default();
+        let config = record.config();
         let mut allocated = record.networks.iter();
         let attachment = |one: &ContainerNetwork, network: net::Network, address| Attachment {
             network,
@@ -413,7 +413,7 @@ impl StandaloneContainers {
             aliases: one.aliases.clone(),
             interface: one.interface.clone().unwrap_or_default(),
         };
-        let shown = networks(&config).into_iter().map(|one| {
+        let shown = networks(config).into_iter().map(|one| {
             let found = if is_local(&one) {
                 let address = record.address.parse::<Ipv4Addr>().ok();
                 address

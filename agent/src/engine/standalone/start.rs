@@ -174,7 +174,7 @@ impl StandaloneContainers {
     ) -> Result<Option<Console>, StartFailed> {
         let node = self.node();
         let record = container.record();
-        let config = record.config.clone().unwrap_or_default();
+        let config = record.config();
         let image: ImageConfiguration = serde_json::from_str(&record.image_config)
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
         // Clean up after a run that a crash interrupted.
@@ -187,7 +187,7 @@ impl StandaloneContainers {
         snapshot.is_volatile = config.auto_remove;
         let attachments = self.resolve_attachments(container).await?;
         self.claim_ports(container).await?;
-        let mut spec = config.spec.clone().unwrap_or_default();
+        let mut spec = config.spec().clone();
         let networks = attachments.iter().map(|sandbox| (&sandbox.network, sandbox.address));
         let mut sandbox = Sandbox::new(container::uts_name(&container.id, &spec), networks);
         sandbox.namespaces = self.namespaces(&spec)?;

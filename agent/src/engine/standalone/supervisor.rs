@@ -336,9 +336,9 @@ pub(super) fn should_restart(
 
 /// Returns the container's effective health check.
 fn check(record: &ContainerRecord) -> Option<Check> {
-    let spec = record.config.clone().unwrap_or_default().spec.unwrap_or_default();
+    let spec = record.config().spec();
     let image = shoal_image::read_health_check(record.image_config.as_bytes());
-    Check::resolve(&spec, image.as_ref())
+    Check::resolve(spec, image.as_ref())
 }
 
 fn watch_health(

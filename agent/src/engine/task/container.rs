@@ -38,8 +38,8 @@ pub(super) async fn claim_ports(
 /// Returns the task's container spec, with its reservations, generic resources and co-located tasks
 /// applied.
 fn container_spec(task: &Task) -> ContainerSpec {
-    let spec = task.spec.clone().unwrap_or_default();
-    let mut container = spec.container.unwrap_or_default();
+    let spec = task.spec();
+    let mut container = spec.container().clone();
     container.env.extend(task.generic_resources.iter().map(variable));
     let limits = container.limits.get_or_insert_default();
     if limits.memory_reservation_bytes == 0 {
@@ -113,11 +113,11 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
             return Ok(image);
         }
     }
-    let spec = task.spec.clone().unwrap_or_default();
+    let spec = task.spec();
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
-    let platform = platform(&spec, &host::platform());
+    let platform = platform(spec, &host::platform());
     let origin = spec.image_origin();
-    let name = spec.container.unwrap_or_default().image;
+    let name = spec.container().image.clone();
     let local = container::image_mounts::resolve_local(node, &name).await.map_err(rejected)?;
     let matches_platform =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());

@@ -11,16 +11,16 @@ use crate::engine::node::Node;
 
 /// Stops a task's container. `signal` and `grace` default to the container's settings.
 pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: Option<Duration>) {
-    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let spec = task.spec().container();
     let image = image_of(node, &task.id).await;
     let own = image.as_ref().and_then(|image| image.config.config().as_ref());
     let own = own.and_then(|own| own.stop_signal().clone());
-    let signal = signal.unwrap_or_else(|| container::stop_signal(&spec, own.as_deref()));
+    let signal = signal.unwrap_or_else(|| container::stop_signal(spec, own.as_deref()));
     let exited = || async {
         // If waiting fails, the container has exited or is waited for again later.
         let _ = node.runtime.wait(&task.id).await;
     };
-    let grace = grace.unwrap_or_else(|| container::grace(&spec));
+    let grace = grace.unwrap_or_else(|| container::grace(spec));
     container::stop(node, &task.id, &spec.pre_stop, signal, grace, exited).await;
 }
 

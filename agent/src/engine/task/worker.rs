@@ -141,7 +141,7 @@ impl Worker {
     }
 
     fn spec(&self) -> ContainerSpec {
-        self.task.spec.clone().unwrap_or_default().container.unwrap_or_default()
+        self.task.spec().container().clone()
     }
 
     async fn until_shutdown(desired: &mut watch::Receiver<TaskState>) {

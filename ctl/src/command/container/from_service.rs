@@ -44,12 +44,12 @@ impl ServiceTemplate {
         let networks = client.list(ListNetworksRequest::default()).await?.into_iter();
         let specs: BTreeMap<String, NetworkSpec> =
             networks.map(|one| (one.id, one.spec.unwrap_or_default())).collect();
-        let spec = service.spec.clone().unwrap_or_default();
-        let task = spec.task.clone().unwrap_or_default();
+        let spec = service.spec();
+        let task = spec.task();
         let mode = overrides.spec.as_ref().map_or("", |spec| &spec.network_mode);
         let has_network = !overrides.networks.is_empty() || !mode.is_empty();
-        let joins_task = !has_network && !all_attachable(&task, &specs);
-        let home = TargetNode::select(client, &spec, joins_task).await?;
+        let joins_task = !has_network && !all_attachable(task, &specs);
+        let home = TargetNode::select(client, spec, joins_task).await?;
         let mut like = Self::new(&service, &home, &specs).map_err(anyhow::Error::msg)?;
         for from in task.volumes_from.iter().filter(|from| home.has(&from.service)) {
             let name = home.container(&from.service);
@@ -64,9 +64,9 @@ impl ServiceTemplate {
         home: &TargetNode,
         networks: &BTreeMap<String, NetworkSpec>,
     ) -> Result<Self, String> {
-        let service_spec = service.spec.clone().unwrap_or_default();
-        let task = service_spec.task.unwrap_or_default();
-        let is_attachable = all_attachable(&task, networks);
+        let service_spec = service.spec();
+        let task = service_spec.task();
+        let is_attachable = all_attachable(task, networks);
         let mut spec = ContainerSpec {
             // Clients that look up the service by these names must not reach this container.
             name: String::new(),
@@ -78,7 +78,7 @@ impl ServiceTemplate {
             tty: false,
             open_stdin: false,
             stdin_once: false,
-            ..task.container.clone().unwrap_or_default()
+            ..task.container().clone()
         };
         for mode in
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
@@ -96,7 +96,7 @@ impl ServiceTemplate {
             ..ContainerNetwork::default()
         };
         let networks =
-            task_networks(&task, networks).filter(|_| is_attachable).map(attachment).collect();
+            task_networks(task, networks).filter(|_| is_attachable).map(attachment).collect();
         let context = FirstTask { service, home };
         for variable in &mut spec.env {
             if let Some((name, value)) =
@@ -109,7 +109,7 @@ impl ServiceTemplate {
         for mount in &mut spec.mounts {
             mount.source = expand(&mount.source, &context).map_err(|error| error.to_string())?;
         }
-        Ok(Self { spec, networks, service: (service.id.clone(), service_spec.name) })
+        Ok(Self { spec, networks, service: (service.id.clone(), service_spec.name.clone()) })
     }
 
     /// Merges the service's settings into `config`. Command-line values override scalars and extend
@@ -188,16 +188,16 @@ impl TemplateContext for FirstTask<'_> {
     type Error = String;
 
     fn field(&self, name: &str) -> Option<String> {
-        let service = self.service.spec.clone().unwrap_or_default().name;
+        let service = self.service.spec().name.clone();
         let node = &self.home.node;
-        let platform = node.description.clone().unwrap_or_default().platform.unwrap_or_default();
+        let platform = node.description().platform.clone().unwrap_or_default();
         Some(match name {
             ".Service.ID" => self.service.id.clone(),
             ".Service.Name" => service,
             ".Task.Name" => self.home.container(&service),
             ".Task.Slot" => self.home.slot(&service).to_string(),
             ".Node.ID" => node.id.clone(),
-            ".Node.Hostname" => node.spec.clone().unwrap_or_default().name,
+            ".Node.Hostname" => node.spec().name.clone(),
             ".Node.Platform.OS" => platform.os,
             ".Node.Platform.Architecture" => platform.architecture,
             _ => return None,

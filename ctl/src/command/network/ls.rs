@@ -69,7 +69,7 @@ const HEADERS: &[(&str, &str)] = &[
 ];
 
 fn row(network: &Network, no_trunc: bool) -> Row {
-    let spec = network.spec.clone().unwrap_or_default();
+    let spec = network.spec();
     let meta = network.meta.unwrap_or_default();
     let fields = object! {
         "ID": short(&network.id, no_trunc),

@@ -7,9 +7,9 @@ use crate::ui::detail_view::DetailView;
 use crate::ui::time;
 
 pub(super) fn page(node: &Node) -> String {
-    let spec = node.spec.clone().unwrap_or_default();
-    let status = node.status.clone().unwrap_or_default();
-    let host = node.description.clone().unwrap_or_default();
+    let spec = node.spec();
+    let status = node.status();
+    let host = node.description();
     let platform = host.platform.clone().unwrap_or_default();
     let joined = node.meta.and_then(|meta| meta.created_at);
     let labels = spec.labels.iter().map(|(name, value)| format!("{name}={value}"));

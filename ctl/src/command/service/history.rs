@@ -73,9 +73,9 @@ fn row(
     no_trunc: bool,
     is_newest: bool,
 ) -> Row {
-    let spec = revision.spec.clone().unwrap_or_default();
+    let spec = revision.spec();
     let changes = match before {
-        Some(before) => changes(before, &spec).join(", "),
+        Some(before) => changes(before, spec).join(", "),
         None => String::new(),
     };
     let number = revision.number.to_string();
@@ -83,7 +83,7 @@ fn row(
         "Revision": if is_newest { format!("{number} *") } else { number.clone() },
         "CreatedSince": time::ago(revision.created_at.as_ref()),
         "Origin": &revision.origin,
-        "Image": image(spec.task.unwrap_or_default().container.unwrap_or_default().image, no_trunc),
+        "Image": image(spec.task().container().image.clone(), no_trunc),
         "Changes": if no_trunc { changes } else { output::truncate(&changes, MAX_CHANGES_WIDTH) },
     };
     Row::new(number, fields)

@@ -33,9 +33,9 @@ pub(super) fn describe(spec: &ServiceSpec) -> String {
 /// tasks of other services appear as `done` or `1/1 (2 done)`. A global service restricted to
 /// another service's nodes shows `2/2 (co-located with shop_vpn)`.
 pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
-    let spec = service.spec.clone().unwrap_or_default();
+    let spec = service.spec();
     let running = format!("{}/{}", counts.running, counts.desired);
-    match mode(&spec) {
+    match mode(spec) {
         Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => {
             format!("{running} ({}/{} completed)", counts.completed, counts.completions)
         }
@@ -46,10 +46,10 @@ pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
             }
         }
         Some(Mode::Replicated(_) | Mode::Global(_)) | None => {
-            let task = spec.task.clone().unwrap_or_default();
+            let task = spec.task();
             let others = task.colocated_services().join(", ");
-            let is_global = matches!(mode(&spec), Some(Mode::Global(_)));
-            match task.placement.unwrap_or_default().max_replicas_per_node {
+            let is_global = matches!(mode(spec), Some(Mode::Global(_)));
+            match task.placement().max_replicas_per_node {
                 _ if is_global && !others.is_empty() => {
                     format!("{running} (co-located with {others})")
                 }

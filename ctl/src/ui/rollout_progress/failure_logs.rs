@@ -64,7 +64,7 @@ fn is_up_to_date(task: &Task, service: &AwaitedService) -> bool {
 /// Returns whether `task` has the awaited spec version and failed or started unhealthy after the
 /// change.
 fn has_failed(task: &Task, service: &AwaitedService) -> bool {
-    let status = task.status.clone().unwrap_or_default();
+    let status = task.status();
     (status.state() == TaskState::Failed || status.health() == Health::Unhealthy)
         && task.spec_version == service.spec_version
         && status.since.as_ref().map(system_time) >= service.since.as_ref().map(system_time)

@@ -133,8 +133,8 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
     if !is_name(&spec.name) {
         return Err(invalid(&object, NAME_RULE));
     }
-    let task = spec.task.clone().unwrap_or_default();
-    let image = task.container.as_ref().map_or("", |container| &container.image);
+    let task = spec.task();
+    let image = task.container().image.as_str();
     if image.is_empty() {
         return Err(invalid(&object, "no image is specified"));
     }
@@ -145,10 +145,10 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
         }
         _ => {}
     }
-    placement::check(&object, spec, &task)?;
-    update::check(&object, spec, &task, now)?;
+    placement::check(&object, spec, task)?;
+    update::check(&object, spec, task, now)?;
     payloads(&object, spec)?;
-    volumes(&object, &task)?;
+    volumes(&object, task)?;
     super::routes::validate(&object, spec)?;
     generic_reservations(&object, &task.generic_reservations)?;
     for settings in task.networks.iter().filter_map(|attached| attached.interface.as_ref()) {

@@ -92,7 +92,7 @@ pub(super) struct HandedOver {
 
 impl TaskGroup {
     pub(super) fn new(store: &Store, task: &Task, loads: &Loads) -> Self {
-        let placement = task.spec.placement.clone().unwrap_or_default();
+        let placement = task.spec.placement();
         let own = store.service(task.service).map(|service| service.spec.name.clone());
         let affinities = placement.affinities.iter().map(|affinity| {
             let topology = affinity.topology.parse::<Subject>().ok();

@@ -10,7 +10,7 @@ use crate::{Value, object};
 /// Converts a network to Docker's `types.NetworkResource`.
 pub fn network(found: &GetNetworkResponse) -> Value {
     let network = found.network.clone().unwrap_or_default();
-    let spec = network.spec.clone().unwrap_or_default();
+    let spec = network.spec();
     let meta = network.meta.unwrap_or_default();
     let range = |subnet: &str, gateway: &str| {
         // The IP range and auxiliary addresses apply only to IPv4.
@@ -53,6 +53,9 @@ pub fn network(found: &GetNetworkResponse) -> Value {
     if spec.mtu > 0 {
         options.insert("com.docker.network.driver.mtu".to_owned(), spec.mtu.to_string());
     }
+    if !spec.docker_options.is_empty() {
+        options.clone_from(&spec.docker_options);
+    }
     object! {
         "Name": &spec.name,
         "Id": &network.id,
@@ -68,8 +71,8 @@ pub fn network(found: &GetNetworkResponse) -> Value {
         "ConfigFrom": object! { "Network": "" },
         "ConfigOnly": false,
         "Containers": held.collect::<BTreeMap<_, _>>(),
-        "Options": if spec.docker_options.is_empty() { options } else { spec.docker_options },
-        "Labels": spec.labels,
+        "Options": options,
+        "Labels": spec.labels.clone(),
     }
 }
 

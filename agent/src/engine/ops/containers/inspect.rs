@@ -204,7 +204,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
     if !is_shown(task.desired_state(), status.state()) {
         return None;
     }
-    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let spec = task.spec().container().clone();
     let runs = matches!(status.state(), TaskState::Starting | TaskState::Running);
     let paused = runs && node.runtime.is_paused(&task.id);
     let container_status = match (runs, paused) {
@@ -336,7 +336,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
     // A task with an invalid template never had a container, so show its spec unexpanded.
     let _ = task::expand_templates(node, &mut task);
     let mut summary = task_summary(node, &task);
-    let spec = task.spec.clone().unwrap_or_default().container.unwrap_or_default();
+    let spec = task.spec().container();
     let image = image_of(node, &task, &spec.image).await;
     if let Some(summary) = &mut summary {
         add_task_image(summary, &task, image.as_ref());
@@ -365,7 +365,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
         gateway: first.gateway,
         address6: strip_prefix_len(&first.address6),
         gateway6: first.gateway6,
-        mounts: mounts(node, &task.id, &spec, &image),
+        mounts: mounts(node, &task.id, spec, &image),
         config: Some(with_log_driver(node, config)),
         networks,
         image_config: image.to_string().unwrap_or_default(),

@@ -310,7 +310,7 @@ fn attachment(allocated: &NetworkAttachment) -> Option<net::Attachment> {
 
 /// Converts an API network to the network crate's model. Returns `None` if it has no subnet yet.
 pub(crate) fn network(network: &Network) -> Option<net::Network> {
-    let spec = network.spec.clone().unwrap_or_default();
+    let spec = network.spec();
     Some(net::Network {
         id: network.id.clone(),
         name: spec.name.clone(),
@@ -319,7 +319,7 @@ pub(crate) fn network(network: &Network) -> Option<net::Network> {
         internal: spec.internal,
         lan: spec.lan.as_ref().map(|lan| lan.parse()).transpose().ok()?,
         subnet6: network.subnet6.parse().ok(),
-        pairs: AddressPairs::from_spec(&spec).unwrap_or_default(),
+        pairs: AddressPairs::from_spec(spec).unwrap_or_default(),
     })
 }
 

@@ -34,18 +34,18 @@ impl TargetNode {
         spec: &ServiceSpec,
         joins_task: bool,
     ) -> anyhow::Result<Self> {
-        let task = spec.task.clone().unwrap_or_default();
+        let task = spec.task();
         let local_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
         let nodes = client.list(ListNodesRequest::default()).await?;
         let mut tasks = Vec::new();
         for service in [spec.name.as_str()].into_iter().chain(task.colocated_services()) {
             tasks.push((service.to_owned(), tasks_of(client, service).await?));
         }
-        let home = match joins_task || is_node_bound(&task) {
+        let home = match joins_task || is_node_bound(task) {
             true => {
                 // Enforce placement constraints: the node receives the service's secrets, and a
                 // compromised node can claim to have any volume.
-                let constraints = task.placement.clone().unwrap_or_default().constraints;
+                let constraints = task.placement().constraints.clone();
                 let fit =
                     client.list(ListNodesRequest { constraints, ..Default::default() }).await?;
                 // Another node may have a stale or unrelated volume of the same name.
@@ -61,7 +61,7 @@ impl TargetNode {
                         anyhow::ensure!(is_eligible, "no eligible node has {data}");
                         Some(record.node_id)
                     }
-                    None => choose_node(&task, &tasks, &fit),
+                    None => choose_node(task, &tasks, &fit),
                 }
             }
             false => None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    Affinity, ConcurrencyPolicy, ContainerSpec, EndpointMode, MountType, PayloadKind, Placement,
+    Affinity, ConcurrencyPolicy, ContainerSpec, EndpointMode, MountType, PayloadKind,
     PlacementStrategy, PortSpec, PublishMode, Resources, RestartCondition, Service, ServiceCounts,
     ServiceSpec, TaskSpec, UpdateConfig, UpdateFailureAction, UpdateOrder, UpdateState,
     VolumeReplicas,
@@ -24,35 +24,35 @@ pub(super) fn page(
     networks: &BTreeMap<String, String>,
 ) -> String {
     let mut page = DetailView::default();
-    let spec = service.spec.clone().unwrap_or_default();
-    let task = spec.task.clone().unwrap_or_default();
+    let spec = service.spec();
+    let task = spec.task();
     page.field("ID", &service.id);
     page.field("Name", &spec.name);
     page.list("Labels", pairs(&spec.labels));
-    page.field("Service Mode", mode::name(&spec));
+    page.field("Service Mode", mode::name(spec));
     page.field("Semantics", task.semantics());
     page.field("On Unhealthy", task.on_unhealthy());
-    page.section("Tasks", |page| task_counts(page, service, &spec, counts));
-    page.section("Schedule", |page| schedule(page, service, &spec));
+    page.section("Tasks", |page| task_counts(page, service, spec, counts));
+    page.section("Schedule", |page| schedule(page, service, spec));
     page.section("Update Status", |page| update_status(page, service));
-    page.section("Placement", |page| placement(page, &task));
+    page.section("Placement", |page| placement(page, task));
     page.section("Update Config", |page| rollout(page, spec.update.as_ref()));
     page.section("Rollback Config", |page| rollout(page, spec.rollback.as_ref()));
-    page.section("Restart Policy", |page| restart(page, &task));
-    let container = task.container.clone().unwrap_or_default();
+    page.section("Restart Policy", |page| restart(page, task));
+    let container = task.container();
     page.section("Container", |page| {
-        container_fields(page, &container);
+        container_fields(page, container);
         page.field("DNS Servers", container.dns.join(", "));
         page.field("DNS Search", container.dns_search.join(", "));
         page.field("DNS Options", container.dns_options.join(", "));
     });
-    page.section("Mounts", |page| mounts(page, &container));
+    page.section("Mounts", |page| mounts(page, container));
     for (head, kind) in [
         ("Secrets", PayloadKind::Secret),
         ("Configs", PayloadKind::Config),
         ("Files", PayloadKind::Files),
     ] {
-        page.section(head, |page| payloads(page, &container, kind));
+        page.section(head, |page| payloads(page, container, kind));
     }
     page.section("Resources", |page| {
         page.section("Reservations", |page| {
@@ -62,7 +62,7 @@ pub(super) fn page(
             }
         });
         page.section("Limits", |page| {
-            let limits = container.limits.clone().unwrap_or_default();
+            let limits = container.limits();
             let (nano_cpus, memory_bytes) = (limits.nano_cpus, limits.memory_bytes);
             resources(page, &Resources { nano_cpus, memory_bytes, pids: limits.pids });
         });
@@ -167,7 +167,7 @@ fn update_status(page: &mut DetailView, service: &Service) {
 }
 
 fn placement(page: &mut DetailView, task: &TaskSpec) {
-    let placement: Placement = task.placement.clone().unwrap_or_default();
+    let placement = task.placement();
     page.list("Constraints", placement.constraints.iter().cloned());
     page.list("Preferences", placement.spread.iter().map(|level| format!("spread={level}")));
     page.field("Max Replicas Per Node", number(placement.max_replicas_per_node));

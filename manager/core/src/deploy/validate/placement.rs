@@ -9,7 +9,7 @@ use crate::name::is_name;
 use crate::placement::{Constraint, Subject, contradiction};
 
 pub(super) fn check(object: &str, spec: &ServiceSpec, task: &TaskSpec) -> Result<(), SpecError> {
-    let placement = task.placement.clone().unwrap_or_default();
+    let placement = task.placement();
     for constraint in &placement.constraints {
         constraint.parse::<Constraint>().map_err(|error| invalid(object, error.to_string()))?;
     }

@@ -1,0 +1,49 @@
+//! Borrowing accessors for nested messages, which protobuf makes optional.
+//!
+//! As in protobuf's other languages, an unset message reads as an empty message, so
+//! `task.spec().container().image` needs neither a copy nor a check.
+
+use std::sync::LazyLock;
+
+use crate::v1;
+
+macro_rules! accessors {
+    ($($message:ident { $($field:ident: $type:ident),* })*) => {$(
+        impl v1::$message {$(
+            #[doc = concat!("Returns `", stringify!($field), "`, or an empty message if unset.")]
+            #[must_use]
+            pub fn $field(&self) -> &v1::$type {
+                static EMPTY: LazyLock<v1::$type> = LazyLock::new(v1::$type::default);
+                self.$field.as_ref().unwrap_or_else(|| &EMPTY)
+            }
+        )*}
+    )*};
+}
+
+accessors! {
+    ContainerConfig { spec: ContainerSpec }
+    ContainerRecord { config: ContainerConfig }
+    ContainerSpec { limits: ContainerLimits }
+    InspectContainerResponse { config: ContainerConfig, summary: ContainerSummary }
+    Network { spec: NetworkSpec }
+    Node { spec: NodeSpec, description: NodeDescription, status: NodeStatus }
+    Payload { spec: PayloadSpec }
+    Service { spec: ServiceSpec }
+    ServiceRevision { spec: ServiceSpec }
+    ServiceSpec { task: TaskSpec }
+    Task { spec: TaskSpec, status: TaskStatus }
+    TaskSpec { container: ContainerSpec, placement: Placement }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::v1::Task;
+
+    #[test]
+    fn unset_messages_read_as_empty() {
+        let mut task = Task::default();
+        assert_eq!(task.spec().container().image, "");
+        task.spec.get_or_insert_default().container.get_or_insert_default().image = "web".into();
+        assert_eq!(task.spec().container().image, "web");
+    }
+}
