@@ -1,6 +1,8 @@
 //! Applies project defaults: resource names, the default network, attribute values, and implicit
 //! dependencies on services whose namespaces or volumes are shared.
 
+use shoal_proto::spec::namespace::NamespaceMode;
+
 use crate::diagnostic::Log;
 use crate::load::Scope;
 use crate::syntax_tree::{Key, Map, Node, Origin, Value, weight_of};
@@ -163,7 +165,8 @@ fn add_implicit_dependencies(service: &mut Node) {
         others.push((link.split(':').next().unwrap_or(link).to_owned(), true));
     }
     for namespace in ["network_mode", "ipc", "pid", "uts", "cgroup"] {
-        let shared = service.text_of(namespace).and_then(|text| text.strip_prefix("service:"));
+        let shared =
+            service.text_of(namespace).and_then(|text| NamespaceMode::parse(text).service());
         others.extend(shared.map(|other| (other.to_owned(), true)));
     }
     for volumes in texts("volumes_from").filter_map(Node::as_text) {

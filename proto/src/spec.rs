@@ -10,6 +10,7 @@ pub mod host_path;
 pub mod image_name;
 pub mod label;
 pub mod log;
+pub mod namespace;
 pub mod pinning;
 pub mod platform;
 pub mod route;

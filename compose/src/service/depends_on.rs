@@ -1,6 +1,6 @@
 //! Converts `depends_on:` to service dependencies.
 
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{ContainerSpec, Dependency, DependencyCondition};
 
 use crate::diagnostic::Log;
@@ -40,7 +40,7 @@ pub(super) fn read(
 /// Adds an implicit dependency on each service whose namespace the container shares.
 pub(super) fn add_shared(container: &ContainerSpec, dependencies: &mut Vec<Dependency>) {
     for mode in [&container.network_mode, &container.ipc_mode, &container.pid_mode] {
-        let Some(service) = mode.strip_prefix(SERVICE_MODE_PREFIX) else { continue };
+        let Some(service) = NamespaceMode::parse(mode).service() else { continue };
         if dependencies.iter().all(|one| one.service != service) {
             let service = service.to_owned();
             dependencies.push(Dependency { service, required: true, ..Dependency::default() });

@@ -1,6 +1,6 @@
 //! Converts attributes that share a namespace with the host or with another service.
 
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::Section;
@@ -17,17 +17,18 @@ pub(super) fn read(
     log: &mut Log,
 ) -> String {
     let mode = section.parsed(key, log, |text| {
-        let other = match (text.strip_prefix(SERVICE_MODE_PREFIX), text.strip_prefix("container:"))
-        {
-            (Some(other), _) => Some(other),
+        let other = match NamespaceMode::parse(text) {
+            NamespaceMode::Service(other) => Some(other),
             // The name must be the `container_name` of a service in this project.
-            (None, Some(name)) => Some(names.service_by_container_name(name).ok_or_else(|| {
-                format!(
-                    "container {name:?} does not belong to a service in this file and may be on \
-                     any node; use service:NAME"
-                )
-            })?),
-            (None, None) => None,
+            NamespaceMode::Container(name) => {
+                Some(names.service_by_container_name(name).ok_or_else(|| {
+                    format!(
+                        "container {name:?} does not belong to a service in this file and may be \
+                         on any node; use service:NAME"
+                    )
+                })?)
+            }
+            _ => None,
         };
         match other {
             Some(other) if other == service => {
@@ -37,7 +38,7 @@ pub(super) fn read(
                 "cannot share a namespace with {other}: a scheduled job has no container \
                      between runs"
             )),
-            Some(other) => Ok(format!("{SERVICE_MODE_PREFIX}{}", names.qualified_name(other))),
+            Some(other) => Ok(NamespaceMode::Service(&names.qualified_name(other)).to_string()),
             None if keywords.contains(&text) => Ok(text.to_owned()),
             None => Err(format!(
                 "invalid value {text:?}: expected {} or service:NAME",

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_proto::net::{dual_stack, interface, mac, static_ip};
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
 
 use super::namespace;
@@ -24,7 +25,10 @@ const NETWORK_ATTRIBUTES: [(&str, bool); 7] = [
 
 /// Warns about attributes that have no effect in the given network mode.
 pub(super) fn check_mode(service: &Section<'_>, mode: &str, log: &mut Log) {
-    let is_shared = mode.starts_with("service:") || mode.starts_with("container:");
+    let is_shared = matches!(
+        NamespaceMode::parse(mode),
+        NamespaceMode::Service(_) | NamespaceMode::Container(_)
+    );
     if !is_shared && !["host", "none"].contains(&mode) {
         return;
     }

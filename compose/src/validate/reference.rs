@@ -1,5 +1,7 @@
 //! Checks that everything a service references is defined.
 
+use shoal_proto::spec::namespace::NamespaceMode;
+
 use super::{Checker, report_undefined};
 use crate::diagnostic::Log;
 use crate::syntax_tree::{Node, SourceLocation};
@@ -9,7 +11,7 @@ const NAMESPACES: [&str; 4] = ["network_mode", "ipc", "pid", "uts"];
 
 /// Returns `NAME` if the attribute `namespace` is set to `service:NAME`.
 fn namespace_owner<'a>(service: &'a Node, namespace: &str) -> Option<&'a str> {
-    service.text_of(namespace)?.strip_prefix("service:")
+    NamespaceMode::parse(service.text_of(namespace)?).service()
 }
 
 /// Returns the name and location of the attribute that creates an implicit dependency on `other`.

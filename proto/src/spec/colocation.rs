@@ -1,10 +1,8 @@
 //! Finds the services that a task must be co-located with because it shares their namespaces or
 //! volumes.
 
+use super::namespace::NamespaceMode;
 use crate::v1::TaskSpec;
-
-/// Prefix of a namespace mode that refers to a service, as in `service:NAME`.
-pub const SERVICE_MODE_PREFIX: &str = "service:";
 
 impl TaskSpec {
     /// Returns the full names of the services whose namespaces the task shares, without duplicates.
@@ -12,7 +10,7 @@ impl TaskSpec {
     pub fn namespace_services(&self) -> Vec<&str> {
         let container = self.container.iter();
         let modes = container.flat_map(|spec| [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode]);
-        sorted_unique(modes.filter_map(|mode| mode.strip_prefix(SERVICE_MODE_PREFIX)).collect())
+        sorted_unique(modes.filter_map(|mode| NamespaceMode::parse(mode).service()).collect())
     }
 
     /// Returns the full names of the services whose namespaces or volumes the task shares, without

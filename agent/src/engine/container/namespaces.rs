@@ -1,5 +1,6 @@
 //! Resolves which of a container's namespaces are private and which are shared.
 
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::{Namespace, Namespaces};
 
@@ -21,13 +22,11 @@ pub(crate) fn namespaces<E: From<UnknownMode>>(
     spec: &ContainerSpec,
     id_of: impl Fn(&str) -> Result<String, E>,
 ) -> Result<Namespaces, E> {
-    let one = |mode: &str, what, known| match mode {
-        "" | "private" => Ok(Namespace::Private),
-        "host" => Ok(Namespace::Host),
-        mode => match mode.strip_prefix("container:") {
-            Some(other) => id_of(other).map(Namespace::Container),
-            None => Err(UnknownMode { what, mode: mode.to_owned(), known }.into()),
-        },
+    let one = |mode: &str, what, known| match NamespaceMode::parse(mode) {
+        NamespaceMode::Other("" | "private") => Ok(Namespace::Private),
+        NamespaceMode::Host => Ok(Namespace::Host),
+        NamespaceMode::Container(other) => id_of(other).map(Namespace::Container),
+        _ => Err(UnknownMode { what, mode: mode.to_owned(), known }.into()),
     };
     let network = match spec.network_mode.as_str() {
         "default" | "bridge" | "none" => Namespace::Private,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{ContainerNetwork, ContainerRecord, NetworkAttachment};
 
 use super::network_attachment::{Attachment, check, cluster_networks, is_local, networks};
@@ -18,7 +19,8 @@ impl StandaloneContainers {
         let _busy = container.lock_lifecycle().await;
         let mut config = container.record().config.unwrap_or_default();
         let mode = config.spec.get_or_insert_default().network_mode.clone();
-        if mode == "host" || mode.starts_with("container:") {
+        if matches!(NamespaceMode::parse(&mode), NamespaceMode::Host | NamespaceMode::Container(_))
+        {
             return Err(StandaloneError::Conflict(format!(
                 "container {} uses --network {mode} and cannot be connected to other networks",
                 container.name()

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 
 use shoal_network as net;
 use shoal_proto::net::port::format_range;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
     ContainerConfig, ContainerRecord, ContainerSpec, ContainerStatus, PortProtocol, PortSpec,
     PublishMode,
@@ -39,7 +40,7 @@ pub(crate) fn port_warning(config: &ContainerConfig) -> Option<String> {
 pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneError> {
     let wanted = !config.ports.is_empty() || config.publish_all;
     let mode = config.spec.as_ref().map_or("", |spec| &spec.network_mode);
-    if wanted && mode.starts_with("container:") {
+    if wanted && NamespaceMode::parse(mode).container().is_some() {
         return Err(StandaloneError::Invalid(format!(
             "ports cannot be published with --network {mode}; publish them on the other container"
         )));
@@ -114,13 +115,14 @@ impl StandaloneContainers {
                     .is_some_and(|one| one.id == id)
         };
         for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
-            let Some(name) = mode.strip_prefix("container:") else { continue };
+            let Some(name) = NamespaceMode::parse(mode).container() else { continue };
             *mode = match self.target(name) {
                 Ok(super::Target::Task(task)) if !is_id_of(&task.id, name) => {
                     let slot = Some(format!(".{}", task.slot)).filter(|slot| name.ends_with(slot));
-                    format!("container:{}{}", task.service_name, slot.unwrap_or_default())
+                    let name = format!("{}{}", task.service_name, slot.unwrap_or_default());
+                    NamespaceMode::Container(&name).to_string()
                 }
-                Ok(other) => format!("container:{}", other.id()),
+                Ok(other) => NamespaceMode::Container(other.id()).to_string(),
                 Err(_) => continue,
             };
         }

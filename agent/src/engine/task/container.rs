@@ -7,7 +7,7 @@ use shoal_image::{Image, Platform, Reference, RegistryCredentials};
 use shoal_network::{AttachRequest, InterfaceSettings, NetworkError};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task,
     TaskSpec, TaskState,
@@ -47,10 +47,10 @@ fn container_spec(task: &Task) -> ContainerSpec {
     }
     let modes = [&mut container.network_mode, &mut container.ipc_mode, &mut container.pid_mode];
     for mode in modes {
-        let shared = mode.strip_prefix(SERVICE_MODE_PREFIX);
+        let shared = NamespaceMode::parse(mode).service();
         let mut companions = task.colocated_tasks.iter();
         if let Some(companion) = companions.find(|one| Some(one.service.as_str()) == shared) {
-            *mode = format!("container:{}", companion.task_id);
+            *mode = NamespaceMode::Container(&companion.task_id).to_string();
         }
     }
     container
@@ -231,7 +231,8 @@ pub(super) async fn start(
     (sandbox.files, sandbox.namespaces) = (files, namespaces);
     sandbox.image_limits.clone_from(&task.image_limits);
     let modes = [&spec.network_mode, &spec.ipc_mode, &spec.pid_mode];
-    let is_within = |id: &str| modes.iter().any(|mode| mode.strip_prefix("container:") == Some(id));
+    let is_within =
+        |id: &str| modes.iter().any(|mode| NamespaceMode::parse(mode).container() == Some(id));
     // Only shared namespaces need a running container. Shared volumes outlive it.
     for companion in task.colocated_tasks.iter().filter(|one| is_within(&one.task_id)) {
         // If the other task has just exited, both are recreated. Fail rather than reject, since

@@ -6,7 +6,7 @@ mod placement;
 use std::collections::BTreeMap;
 
 use prost::Message;
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerSpec, GetServiceRequest, ListNetworksRequest,
@@ -83,13 +83,14 @@ impl ServiceTemplate {
         for mode in
             [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode, &mut spec.uts_mode]
         {
-            if let Some(other) = mode.strip_prefix(SERVICE_MODE_PREFIX) {
-                *mode = format!("container:{}", home.container(other));
+            if let Some(other) = NamespaceMode::parse(mode).service() {
+                *mode = NamespaceMode::Container(&home.container(other)).to_string();
             }
         }
         if !is_attachable {
             // A network is not attachable, so join the first task's network namespace.
-            spec.network_mode = format!("container:{}", home.container(&service_spec.name));
+            spec.network_mode =
+                NamespaceMode::Container(&home.container(&service_spec.name)).to_string();
         }
         let attachment = |network: &NetworkSpec| ContainerNetwork {
             network: network.name.clone(),

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::bail;
 use shoal_proto::net::interface;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{ContainerNetwork, InterfaceSpec};
 
 /// A parsed `--network` value.
@@ -26,7 +27,7 @@ pub(in crate::command) struct EndpointFlags {
 }
 
 pub(in crate::command) fn parse(text: &str) -> Result<NetworkArg, String> {
-    if matches!(text, "host" | "none") || text.starts_with("container:") {
+    if NamespaceMode::parse(text).replaces_networks() {
         return Ok(NetworkArg::Mode(text.to_owned()));
     }
     let mut network = ContainerNetwork::default();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
 use shoal_proto::spec::log::{self, OptionAccess};
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{ContainerSpec, LogDriver, PayloadKind, PayloadReference, TaskSpec};
 
 use super::grant::capability_name;
@@ -104,7 +104,7 @@ impl Policy<'_> {
             ("user", &container.userns_mode),
         ] {
             let is_colocated = matches!(namespace, "network" | "PID" | "IPC")
-                && mode.starts_with(SERVICE_MODE_PREFIX);
+                && NamespaceMode::parse(mode).service().is_some();
             if !is_colocated && !PRIVATE_MODES.contains(&mode.as_str()) {
                 self.require_host(&format!("the {namespace} namespace mode {mode}"))?;
             }

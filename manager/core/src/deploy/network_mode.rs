@@ -1,7 +1,7 @@
 //! Handles the `host` and `none` network modes of services. They can be requested as networks, as
 //! in Swarm, or with `network_mode`, as in compose files.
 
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::ServiceSpec;
 
 use super::validate::{SpecError, invalid};
@@ -36,7 +36,7 @@ pub(super) fn resolve_network_mode(
     if mode.is_empty() {
         return Ok(());
     }
-    let is_shared = mode.starts_with(SERVICE_MODE_PREFIX);
+    let is_shared = NamespaceMode::parse(mode).service().is_some();
     if !MODES.contains(&mode) && !is_shared {
         let known = MODES.join(", ");
         let rule =

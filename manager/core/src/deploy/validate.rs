@@ -12,7 +12,7 @@ use ipnet::IpNet;
 
 use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, interface, resolver};
-use shoal_proto::spec::colocation::SERVICE_MODE_PREFIX;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{
     ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, PublishMode, ServiceSpec,
@@ -235,7 +235,8 @@ fn namespaces(object: &str, container: &ContainerSpec) -> Result<(), SpecError> 
         ("uts", &container.uts_mode),
         ("cgroup", &container.cgroup_mode),
     ] {
-        let is_shared = ["pid", "ipc"].contains(&name) && mode.starts_with(SERVICE_MODE_PREFIX);
+        let is_shared =
+            ["pid", "ipc"].contains(&name) && NamespaceMode::parse(mode).service().is_some();
         let is_known = is_shared || ["", "private", "host"].contains(&mode.as_str());
         if !is_known && (name, mode.as_str()) != ("ipc", "shareable") {
             let rule = format!(
