@@ -11,7 +11,7 @@ use crate::normalize::Reader;
 use crate::syntax_tree::{Key, Map, Node, Value};
 
 pub(crate) use extra_hosts::hosts;
-pub(crate) use port::{PortError, address, port_key, ports, protocol, range};
+pub(crate) use port::{port_key, ports};
 pub(crate) use route::{route_key, routes};
 pub(crate) use top_level::{external, volume_resource};
 pub(crate) use volume::volume;

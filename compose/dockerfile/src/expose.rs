@@ -1,35 +1,16 @@
 //! Parses the port specifications of EXPOSE.
 
-use std::net::IpAddr;
+use shoal_proto::net::port::syntax::PortMapping;
 
 /// Expands `8080`, `53/udp` or `8000-8010` into image config keys such as `8080/tcp`. Returns
 /// `None` if `text` is invalid. A leading host address and port are ignored, as in BuildKit.
 #[must_use]
 pub fn exposed_ports(text: &str) -> Option<Vec<String>> {
-    let (host, own) = text.rsplit_once(':').unwrap_or(("", text));
-    let (own, protocol) = own.split_once('/').unwrap_or((own, "tcp"));
-    let protocol = protocol.to_ascii_lowercase();
-    let (first, last) = range(own)?;
-    let is_valid =
-        matches!(&protocol[..], "tcp" | "udp" | "sctp") && is_valid_host_part(host, last - first);
-    is_valid.then(|| (first..=last).map(|port| format!("{port}/{protocol}")).collect())
-}
-
-fn range(text: &str) -> Option<(u16, u16)> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-    (0 < first && first <= last).then_some((first, last))
-}
-
-/// Validates the host part: `ADDRESS:PORT`, `PORT` or empty. If the container side is a range, the
-/// host range must have the same length.
-fn is_valid_host_part(text: &str, extra_ports: u16) -> bool {
-    let (address, port) = text.rsplit_once(':').unwrap_or(("", text));
-    let address =
-        address.strip_prefix('[').and_then(|own| own.strip_suffix(']')).unwrap_or(address);
-    let is_valid = |(first, last): (u16, u16)| extra_ports == 0 || last - first == extra_ports;
-    (address.is_empty() || address.parse::<IpAddr>().is_ok())
-        && (port.is_empty() || range(port).is_some_and(is_valid))
+    let mapping = PortMapping::parse(text).ok()?;
+    mapping.check_lengths().ok()?;
+    let PortMapping { published, targets, protocol, .. } = mapping;
+    let is_valid = published.is_none_or(|ports| !ports.contains(&0));
+    is_valid.then(|| targets.map(|port| format!("{port}/{protocol}")).collect())
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Converts a service's `ports:`.
 
 use shoal_proto::net::port::coalesce;
+use shoal_proto::net::port::syntax::{PortError, address, protocol, range, split_protocol};
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
-use crate::short_syntax::{PortError, address, protocol, range};
 
 pub(super) fn read(service: &mut Section<'_>, log: &mut Log) -> Vec<PortSpec> {
     let path = service.key_path("ports");
@@ -32,13 +32,7 @@ fn read_port(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
     let published = section.parsed("published", log, |text| range(text, 0));
     let host_ip = section.parsed("host_ip", log, address);
     let name = section.text("name");
-    let protocol = section.parsed("protocol", log, |text| {
-        Ok::<_, PortError>(match protocol(text)? {
-            "udp" => PortProtocol::Udp,
-            "sctp" => PortProtocol::Sctp,
-            _ => PortProtocol::Tcp,
-        })
-    });
+    let protocol = section.parsed("protocol", log, protocol);
     let mode = section.parsed("mode", log, |text| match text {
         "ingress" => Ok(PublishMode::Ingress),
         "host" => Ok(PublishMode::Host),
@@ -48,18 +42,14 @@ fn read_port(mut section: Section<'_>, log: &mut Log) -> Option<PortSpec> {
     // `app_protocol` is informational only.
     section.ignore(&["app_protocol"]);
     section.finish(log);
-    let (from, to) = published.unwrap_or(0..=0).into_inner();
-    let is_range = from != to;
     let mut port = PortSpec {
         target_port: target?,
-        published_port: if is_range { 0 } else { from },
-        published_from: if is_range { from } else { 0 },
-        published_to: if is_range { to } else { 0 },
         host_ip: host_ip.unwrap_or_default(),
         name: name.unwrap_or_default(),
         proxy_protocol,
         ..PortSpec::default()
     };
+    port.set_host_ports(published.unwrap_or(0..=0));
     port.set_protocol(protocol.unwrap_or(PortProtocol::Tcp));
     port.set_mode(mode.unwrap_or(PublishMode::Ingress));
     Some(port)
@@ -84,14 +74,7 @@ fn proxy_protocol(
 
 /// Validates an `expose:` entry: `PORT[-PORT][/PROTOCOL]`.
 pub(super) fn check_expose(text: &str) -> Result<(), PortError> {
-    let ports = match text.split_once('/') {
-        Some((ports, name)) => {
-            protocol(name)?;
-            ports
-        }
-        None => text,
-    };
-    range(ports, 1).map(drop)
+    range(split_protocol(text)?.0, 1).map(drop)
 }
 
 #[cfg(test)]

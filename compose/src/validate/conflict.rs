@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::net::port::syntax::address;
+
 use super::Checker;
 use crate::diagnostic::Log;
-use crate::short_syntax::address;
 use crate::syntax_tree::{Node, Value};
 
 pub(super) fn image(_: &Checker<'_>, at: &str, service: &Node, log: &mut Log) {

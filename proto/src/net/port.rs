@@ -1,6 +1,7 @@
-//! Ranges and conflict detection for published ports.
+//! Syntax, ranges and conflict detection for published ports.
 
 mod range;
+pub mod syntax;
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

@@ -1,10 +1,8 @@
 //! Parses and formats published ports in the syntax of `docker run -p`:
 //! `[[ADDRESS:]PORT:]PORT[/PROTOCOL]`, where each port may be a range.
 
-use std::net::IpAddr;
-
-use shoal_docker::text::port_range;
 use shoal_proto::net::port::format_range;
+use shoal_proto::net::port::syntax::{PortError, PortMapping, without_empty_protocol};
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 /// The ports that one `-p` publishes.
@@ -15,59 +13,38 @@ pub(in crate::command) fn parse(text: &str) -> Result<PublishedPorts, String> {
     if text.contains('=') {
         return parse(&to_short_syntax(text)?);
     }
-    let invalid = |reason: &str| format!("{reason}; expected [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]");
-    let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, ""));
-    let protocol = match protocol.to_ascii_lowercase().as_str() {
-        "" | "tcp" => PortProtocol::Tcp,
-        "udp" => PortProtocol::Udp,
-        "sctp" => PortProtocol::Sctp,
-        other => return Err(invalid(&format!("protocol {other:?} is unknown"))),
-    };
-    let (before, target) = match rest.rsplit_once(':') {
-        Some((before, target)) => (Some(before), target),
-        None => (None, rest),
-    };
-    let (host_ip, host) = match before {
-        None => (String::new(), ""),
-        Some(before) => match before.rsplit_once(':') {
-            Some(("", port)) => (String::new(), port),
-            Some((ip, port)) => (address(ip).ok_or(invalid("invalid IP address"))?, port),
-            None => (String::new(), before),
-        },
-    };
-    let (first, last) =
-        port_range(target).ok_or_else(|| invalid(&format!("invalid port {target:?}")))?;
-    let host = match host {
-        // Use any free host port.
-        "" | "0" => None,
-        host => Some(port_range(host).ok_or_else(|| invalid(&format!("invalid port {host:?}")))?),
-    };
-    let mut picked = None;
-    if let Some((from, to)) = host
-        && to - from != last - first
+    let mut mapping = PortMapping::parse(without_empty_protocol(text)).map_err(describe)?;
+    // Port 0 selects any free host port, but cannot be part of a range.
+    if let Some(ports) = mapping.published.take_if(|ports| ports.contains(&0))
+        && ports != (0..=0)
     {
-        if first != last {
-            return Err(invalid("the two port ranges must have the same length"));
-        }
-        picked = host;
+        return Err(describe(PortError::Number(format_range(ports))));
     }
-    let (published_from, published_to) = picked.unwrap_or_default();
-    let published = |target| match (host, picked) {
-        (Some((from, _)), None) => from + (target - first),
-        _ => 0,
-    };
-    let specs = (first..=last).map(|target| PortSpec {
-        protocol: protocol.into(),
-        target_port: target.into(),
-        published_port: published(target).into(),
-        mode: PublishMode::Host.into(),
-        host_ip: host_ip.clone(),
-
-        published_from: published_from.into(),
-        published_to: published_to.into(),
-        ..PortSpec::default()
+    mapping.check_lengths().map_err(describe)?;
+    let specs = mapping.targets.clone().map(|target_port| {
+        let mut port = PortSpec {
+            protocol: mapping.protocol.into(),
+            target_port,
+            mode: PublishMode::Host.into(),
+            host_ip: mapping.host_ip.clone(),
+            ..PortSpec::default()
+        };
+        port.set_host_ports(mapping.host_ports(target_port).unwrap_or(0..=0));
+        port
     });
     Ok(PublishedPorts(specs.collect()))
+}
+
+fn describe(error: PortError) -> String {
+    let reason = match error {
+        PortError::Address(_) => "invalid IP address".to_owned(),
+        PortError::Protocol(name) => format!("protocol {name:?} is unknown"),
+        PortError::Number(text) | PortError::ReversedRange(text) => {
+            format!("invalid port {text:?}")
+        }
+        PortError::RangeLengths => "the two port ranges must have the same length".to_owned(),
+    };
+    format!("{reason}; expected [[ADDRESS:]PORT:]PORT[/tcp|udp|sctp]")
 }
 
 /// Converts the long syntax, such as `published=8080,target=80,protocol=udp`, to the short syntax.
@@ -99,11 +76,6 @@ pub(super) fn exposed(text: &str) -> Result<PublishedPorts, String> {
         }
         false => parse(text),
     }
-}
-
-fn address(text: &str) -> Option<String> {
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    bare.parse::<IpAddr>().ok().map(|ip| ip.to_string())
 }
 
 /// Formats ports like Docker (docker/cli, `DisplayablePorts`): `53/udp, 0.0.0.0:8080->80/tcp`.

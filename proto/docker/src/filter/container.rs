@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_proto::net::port::syntax::range;
 use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
 use shoal_proto::{Timestamp, native_id};
 
 use super::{Filter, FilterError, has_label, name_patterns, parse_bool, passes_filters};
 use crate::status::{health_name, status_name};
-use crate::text::port_range;
 
 /// Maps each `ancestor` filter value to the IDs of the images derived from it.
 pub type Built = BTreeMap<String, BTreeSet<String>>;
@@ -40,9 +40,9 @@ pub fn parse(text: &str) -> Result<Filter, FilterError> {
 }
 
 /// Parses `PORT[-PORT][/PROTOCOL]` into the first port, last port and protocol.
-fn ports(text: &str) -> Option<(u16, u16, &str)> {
+fn ports(text: &str) -> Option<(u32, u32, &str)> {
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (first, last) = port_range(ports)?;
+    let (first, last) = range(ports, 1).ok()?.into_inner();
     ["tcp", "udp", "sctp"].contains(&protocol).then_some((first, last, protocol))
 }
 
@@ -101,8 +101,8 @@ fn matches(
     let created = order(one.created_at.as_ref());
     let has_port = |port: &PortSpec, numbers: std::ops::RangeInclusive<u32>| {
         ports(value).is_some_and(|(first, last, protocol)| {
-            u32::from(first) <= *numbers.end()
-                && *numbers.start() <= u32::from(last)
+            first <= *numbers.end()
+                && *numbers.start() <= last
                 && port.protocol().to_string() == protocol
         })
     };

@@ -1,7 +1,6 @@
 //! Parses and formats a service's published ports, in short (`docker run`) or long syntax.
 
-use shoal_docker::text::port_range;
-use shoal_proto::net::port::{coalesce, format_range};
+use shoal_proto::net::port::{coalesce, format_range, syntax};
 use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 
 use crate::command::container::port::{self, PublishedPorts};
@@ -35,12 +34,9 @@ fn long(text: &str) -> Result<PortSpec, String> {
             "target" => spec.target_port = number()?,
             // As in Docker, this selects any free port.
             "published" if ["", "0"].contains(&value) => {}
-            "published" => match port_range(value) {
-                Some((one, last)) if one == last => spec.published_port = one.into(),
-                Some((from, to)) => {
-                    (spec.published_from, spec.published_to) = (from.into(), to.into());
-                }
-                None => {
+            "published" => match syntax::range(value, 1) {
+                Ok(ports) => spec.set_host_ports(ports),
+                Err(_) => {
                     return Err(format!("published: {value:?} is neither a port nor a range"));
                 }
             },
