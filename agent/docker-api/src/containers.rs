@@ -1,12 +1,8 @@
 //! Creates, lists, inspects and controls the containers of this node.
 
 mod create;
-mod host_config;
 mod inspect;
 mod lifecycle;
-pub(crate) mod mounts;
-mod ports;
-mod resources;
 
 use axum::Router;
 use axum::routing::{delete, get, post};

@@ -4,6 +4,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::json;
 use shoal_docker::filter::FilterError;
+use shoal_docker::request::RequestError;
 use shoal_proto::StatusExt as _;
 use shoal_proto::api::error_info::ErrorInfo;
 use shoal_proto::v1::ErrorReason;
@@ -54,8 +55,7 @@ impl ApiError {
 
     /// Returns a 501 error. `alternative` is a clause such as "use `ctl join`".
     pub(crate) fn unsupported(feature: &str, alternative: &str) -> Self {
-        let message = format!("Shoal does not support {feature}; {alternative}");
-        Self::new(StatusCode::NOT_IMPLEMENTED, message)
+        RequestError::unsupported(feature, alternative).into()
     }
 
     /// Returns the 503 error with which Swarm endpoints respond on a worker.
@@ -103,6 +103,15 @@ fn http_status(code: Code) -> StatusCode {
 impl From<axum::Error> for ApiError {
     fn from(error: axum::Error) -> Self {
         Self::bad_request(format!("cannot read the request body: {error}"))
+    }
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Invalid(_) => Self::bad_request(error),
+            RequestError::Unsupported { .. } => Self::new(StatusCode::NOT_IMPLEMENTED, error),
+        }
     }
 }
 

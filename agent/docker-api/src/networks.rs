@@ -4,7 +4,7 @@
 //! this node. As in Docker, a worker sees only the cluster networks that it uses.
 
 mod create;
-pub(crate) mod endpoint;
+mod endpoint;
 
 use axum::Router;
 use axum::extract::{Path, State};

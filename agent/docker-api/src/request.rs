@@ -1,7 +1,6 @@
 //! Extractors for query strings and request bodies.
 
 mod document;
-mod lenient;
 mod query;
 mod upload;
 

@@ -1,18 +1,17 @@
 //! Swarm endpoints. The native calls behind them succeed only on managers.
 
 mod cluster;
-mod merge;
 mod nodes;
 mod payloads;
 mod service_writes;
 mod services;
-mod spec;
 mod tasks;
 
 use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::routing::{get, post};
+use shoal_docker::request::choice;
 use shoal_proto::v1::{Meta, PayloadKind};
 use tonic::{Code, Status};
 
@@ -61,15 +60,4 @@ fn update_error(status: Status) -> ApiError {
 /// Returns the names of the labels that `new` lacks.
 fn removed_labels(old: Labels, new: &Labels) -> Vec<String> {
     old.into_keys().filter(|name| !new.contains_key(name)).collect()
-}
-
-/// Parses the value of an enum field. An empty value selects the first choice.
-fn choice<T: Copy>(field: &str, value: &str, choices: &[(&str, T)]) -> Result<T> {
-    let found =
-        choices.iter().find(|(name, _)| value.is_empty() || name.eq_ignore_ascii_case(value));
-    found.map(|(_, choice)| *choice).ok_or_else(|| {
-        let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
-        let names = names.join(", ");
-        ApiError::bad_request(format!("invalid {field} {value:?}; valid values: {names}"))
-    })
 }

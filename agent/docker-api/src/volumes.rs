@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use shoal_docker::filter::{Filter, parse_bool, volume as filter};
 use shoal_docker::inspect_json;
+use shoal_docker::mapping::mount::{CSI_ALTERNATIVE, check_driver};
 use shoal_proto::v1::{
     CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
 };
@@ -23,8 +24,6 @@ use crate::error::{ApiError, Result};
 use crate::request::{Document, Query, filter_values};
 use crate::response::Json;
 use crate::version::ApiVersion;
-
-const CSI_ALTERNATIVE: &str = "use a local volume, whose options can mount network storage";
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -42,14 +41,6 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/volumes/create", post(create))
         .route("/volumes/prune", post(prune))
         .route("/volumes/{id}", get(inspect).put(update).delete(remove))
-}
-
-/// Refuses all volume drivers but `local`.
-pub(crate) fn check_driver(driver: &str) -> Result<()> {
-    match driver {
-        "" | "local" => Ok(()),
-        _ => Err(ApiError::unsupported(&format!("the volume driver {driver:?}"), CSI_ALTERNATIVE)),
-    }
 }
 
 fn view(volume: &Volume) -> Value {

@@ -2,6 +2,7 @@
 
 use shoal_docker::Value;
 use shoal_docker::inspect_json::{container, image, network, node, payload, service};
+use shoal_docker::mapping::container::IdForm;
 use shoal_proto::ProtoDuration;
 use shoal_proto::v1::{
     AllocatedAddress, ContainerConfig, ContainerLimits, ContainerMountInfo, ContainerNetworkInfo,
@@ -96,7 +97,7 @@ fn shown(template: &str) -> String {
         image_config: image.to_owned(),
         ..InspectContainerResponse::default()
     };
-    Template::parse(template).unwrap().render(&container(&found)).unwrap()
+    Template::parse(template).unwrap().render(&container(&found, IdForm::Native)).unwrap()
 }
 
 #[test]

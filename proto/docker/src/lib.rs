@@ -1,5 +1,7 @@
 //! Docker-compatible representations of Shoal's objects, for `ctl` and for a Docker API front end.
 //!
+//! - [`mapping`] converts container and service specs to and from Docker's JSON.
+//! - [`request`] decodes JSON as dockerd does.
 //! - [`inspect_json`] converts API messages to the documents that `docker inspect` prints.
 //! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
 //! - [`filter`] implements the `--filter` options of Docker's listings.
@@ -16,7 +18,9 @@ pub mod event;
 pub mod filter;
 pub mod history;
 pub mod inspect_json;
+pub mod mapping;
 pub mod mount;
+pub mod request;
 pub mod status;
 mod template_value;
 pub mod text;

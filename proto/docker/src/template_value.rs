@@ -123,6 +123,14 @@ impl Value {
         }
     }
 
+    /// Returns whether the value is a list, which may be null or omitted.
+    pub(crate) fn is_list(&self) -> bool {
+        match self {
+            Self::Omitted(empty) => empty.is_list(),
+            other => matches!(other, Self::List(_) | Self::Nothing(Nothing::List)),
+        }
+    }
+
     /// Returns the name of the value's Go type.
     pub fn kind(&self) -> &'static str {
         match self {
@@ -241,6 +249,25 @@ from! {
     &String => |text: &String| Self::Text(text.clone()),
     String => Self::Text,
     Method => Self::Method,
+}
+
+impl From<&serde_json::Value> for Value {
+    fn from(json: &serde_json::Value) -> Self {
+        use serde_json::Value as Json;
+        match json {
+            Json::Null => Self::NIL,
+            Json::Bool(value) => Self::Bool(*value),
+            Json::Number(number) => match number.as_u64() {
+                Some(number) => number.into(),
+                None => number.as_i64().map_or(number.as_f64().unwrap_or(0.0).into(), Self::Int),
+            },
+            Json::String(text) => text.into(),
+            Json::Array(items) => Self::List(items.iter().map(Self::from).collect()),
+            Json::Object(entries) => {
+                Self::Map(entries.iter().map(|(key, value)| (key.clone(), value.into())).collect())
+            }
+        }
+    }
 }
 
 impl<T: Into<Self>> From<Vec<T>> for Value {

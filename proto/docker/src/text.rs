@@ -1,4 +1,4 @@
-//! Text formats that Docker uses for JSON, numbers, timestamps and port ranges.
+//! Text formats that Docker uses for JSON, numbers and timestamps.
 
 use std::time::Duration;
 
@@ -41,14 +41,6 @@ pub fn float(number: f64) -> String {
 /// Formats a timestamp as RFC 3339 in UTC.
 pub fn rfc3339(stamp: &Timestamp) -> String {
     Instant::new(stamp.seconds, stamp.nanos).map(|at| at.to_string()).unwrap_or_default()
-}
-
-/// Parses `PORT` or `FIRST-LAST` into an inclusive range. Returns `None` for port 0 or a reversed
-/// range.
-pub fn port_range(text: &str) -> Option<(u16, u16)> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (first.parse().ok()?, last.parse().ok()?);
-    (0 < first && first <= last).then_some((first, last))
 }
 
 /// Formats a duration with Docker's rounding, such as `About a minute` or `3 hours`.

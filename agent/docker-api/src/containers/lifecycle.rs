@@ -2,23 +2,16 @@
 
 use axum::extract::{Path, State};
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_docker::mapping::container::{grace_period, parse_update};
+use shoal_proto::docker_id;
 use shoal_proto::v1::{self, ContainerRequest, ContainerResponse, StopContainerRequest};
-use shoal_proto::{ProtoDuration, docker_id};
 use tonic::{Response, Status};
 
-use super::resources::{Resources, RestartPolicy};
 use crate::Api;
 use crate::error::{ApiError, Result};
 use crate::request::{Document, Query, filter_values, until_filter};
 use crate::response::Json;
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Update {
-    restart_policy: RestartPolicy,
-}
 
 fn status(response: Response<ContainerResponse>) -> StatusCode {
     match response.into_inner().unchanged {
@@ -34,11 +27,6 @@ fn start_error(status: Status) -> ApiError {
         error.message = error.message.replace(phrase, &phrase.to_lowercase());
     }
     error
-}
-
-/// Converts a stop timeout. A negative timeout is unlimited.
-pub(super) fn grace_period(seconds: i32) -> ProtoDuration {
-    ProtoDuration { seconds: i64::from(if seconds < 0 { i32::MAX } else { seconds }), nanos: 0 }
 }
 
 fn stop_request(container: String, query: &Query) -> Result<StopContainerRequest> {
@@ -137,21 +125,7 @@ pub(super) async fn update(
     Path(container): Path<String>,
     body: Document,
 ) -> Result<Json<Value>> {
-    let fixed = [
-        "CgroupParent",
-        "Devices",
-        "DeviceCgroupRules",
-        "DeviceRequests",
-        "OomKillDisable",
-        "Ulimits",
-    ];
-    body.refuse(&fixed.map(|field| (field, "it cannot be updated, so recreate the container")))?;
-    let resources: Resources = body.decode()?;
-    let mut warnings = resources.warnings();
-    let limits =
-        Some(resources.limits()?).filter(|limits| *limits != v1::ContainerLimits::default());
-    let restart = body.decode::<Update>()?.restart_policy.to_proto()?;
-    let request = v1::UpdateContainerRequest { container, limits, restart };
+    let (request, mut warnings) = parse_update(container, &body.0)?;
     warnings.extend(api.client.containers.update_container(request).await?.into_inner().warnings);
     Ok(Json(json!({ "Warnings": warnings })))
 }

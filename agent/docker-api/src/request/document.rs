@@ -8,9 +8,9 @@ use futures_util::StreamExt as _;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use shoal_docker::request::{self, RequestError};
 use tokio::sync::Semaphore;
 
-use super::lenient::Lenient;
 use crate::error::{ApiError, Result};
 use crate::response::Json;
 
@@ -35,43 +35,18 @@ impl Document {
         if json.iter().filter(|byte| b",[{".contains(byte)).count() > MAX_VALUES {
             return Err(too_large());
         }
-        serde_json::from_slice(json).map(Self).map_err(invalid)
+        Ok(Self(serde_json::from_slice(json).map_err(RequestError::from)?))
     }
 
-    /// Decodes the document with the rules of [`Lenient`].
+    /// Calls [`request::decode`].
     pub(crate) fn decode<T: DeserializeOwned>(&self) -> Result<T> {
-        T::deserialize(Lenient(&self.0)).map_err(invalid)
+        Ok(request::decode(&self.0)?)
     }
 
-    /// Fails with 501 if any of the `(path, alternative)` fields has a non-zero value.
-    ///
-    /// A path such as `HostConfig.Mounts.ClusterOptions` applies to every element of a list, and
-    /// `*` matches every key of a map.
+    /// Calls [`request::refuse`], which results in status 501.
     pub(crate) fn refuse(&self, fields: &[(&str, &str)]) -> Result<()> {
-        match fields.iter().find(|(path, _)| is_set(&self.0, path)) {
-            Some((path, alternative)) => Err(ApiError::unsupported(path, alternative)),
-            None => Ok(()),
-        }
+        Ok(request::refuse(&self.0, fields)?)
     }
-}
-
-fn is_set(value: &Value, path: &str) -> bool {
-    let (name, rest) = path.split_once('.').unwrap_or((path, ""));
-    match value {
-        Value::Array(items) => items.iter().any(|item| is_set(item, path)),
-        Value::Object(fields) => fields.iter().any(|(key, value)| {
-            (matches!(name, "" | "*") || key.eq_ignore_ascii_case(name)) && is_set(value, rest)
-        }),
-        _ if !path.is_empty() => false,
-        Value::Null => false,
-        Value::Bool(value) => *value,
-        Value::Number(number) => number.as_f64() != Some(0.0),
-        Value::String(text) => !text.is_empty(),
-    }
-}
-
-fn invalid(error: serde_json::Error) -> ApiError {
-    ApiError::bad_request(format!("invalid JSON: {error}"))
 }
 
 fn too_large() -> ApiError {
@@ -114,16 +89,6 @@ impl<S: Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn refuses_only_fields_with_a_non_zero_value() {
-        let json =
-            br#"{"a":{"zero":{"n":0,"s":"","l":[]},"list":[{},{"x":1}],"map":{"k":{"x":true}}}}"#;
-        let document = Document::parse(json).unwrap();
-        let refused = |path| document.refuse(&[(path, "")]).is_err();
-        assert!(refused("A") && refused("A.List.X") && refused("A.Map.*.X"));
-        assert!(!refused("A.Zero") && !refused("A.List.Y") && !refused("A.List.X.Y"));
-    }
 
     #[test]
     fn limits_the_number_of_values() {

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use shoal_docker::filter::{Filter, has_label, passes_filters};
 use shoal_docker::inspect_json;
+use shoal_docker::mapping::service::Driver;
 use shoal_proto::v1::{self, Payload, PayloadKind};
 
-use super::spec::Driver;
 use super::{Labels, choice, current_version, removed_labels};
 use crate::Api;
 use crate::error::{ApiError, Result};

@@ -9,13 +9,14 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
+use shoal_docker::mapping::service::{self, merge};
 use shoal_proto::v1::{
     CreateServiceRequest, GetNetworkRequest, ImageOrigin, RegistryAuth, RemoveServiceRequest,
     RollbackServiceRequest, ServiceSpec, UpdateServiceRequest,
 };
 
 use super::services::{find, find_any};
-use super::{choice, current_version, merge, spec, update_error};
+use super::{choice, current_version, update_error};
 use crate::Api;
 use crate::error::Result;
 use crate::images::registry_auth;
@@ -56,7 +57,7 @@ async fn await_removal(api: &mut Api, name: &str) {
 pub(super) async fn update(
     State(mut api): State<Api>,
     Path(id): Path<String>,
-    Extension(api_version): Extension<ApiVersion>,
+    Extension(ApiVersion(major, minor)): Extension<ApiVersion>,
     query: Query,
     headers: HeaderMap,
     document: Document,
@@ -69,7 +70,7 @@ pub(super) async fn update(
         return Ok(Json(json!({ "Warnings": [] })));
     }
     let current = service.spec.unwrap_or_default();
-    let mut spec = merge::apply(&current, parse(&mut api, &document).await?, api_version)?;
+    let mut spec = merge::apply(&current, parse(&mut api, &document).await?, (major, minor))?;
     let registry_auth = registry_auth(&headers, image(&spec))?;
     let mut warnings = pin_image(&api, &mut spec, Some(&current), registry_auth.as_ref()).await;
     let request =
@@ -87,7 +88,7 @@ pub(super) async fn remove(State(mut api): State<Api>, Path(id): Path<String>) -
 
 /// Parses a spec and resolves its networks to IDs, so that it is comparable with a stored spec.
 async fn parse(api: &mut Api, document: &Document) -> Result<ServiceSpec> {
-    let mut spec = spec::parse(document)?;
+    let mut spec = service::parse(&document.0)?;
     for attached in &mut spec.task.get_or_insert_default().networks {
         let request = GetNetworkRequest { network: attached.network_id.clone() };
         let found = api.client.control.get_network(request).await?.into_inner();

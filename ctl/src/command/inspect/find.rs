@@ -2,6 +2,7 @@
 
 use clap::ValueEnum;
 use shoal_docker::inspect_json;
+use shoal_docker::mapping::container::IdForm;
 use shoal_proto::v1::{
     GetConfigRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest, InspectContainerRequest,
     InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary, Task, VolumeRequest,
@@ -94,7 +95,7 @@ pub(super) async fn by_kind(
         Kind::Container => {
             let request = InspectContainerRequest { container: name, sizes };
             let container = client.containers.inspect_container(request).await?.into_inner();
-            Inspected::new(inspect_json::container(&container), &container)
+            Inspected::new(inspect_json::container(&container, IdForm::Native), &container)
         }
         Kind::Image => {
             let request = InspectImageRequest { image: name };

@@ -9,15 +9,15 @@ use shoal_proto::v1::{
     UpdateState,
 };
 
-use super::service_spec::{endpoint, ports, service_spec, task_spec};
 use super::time;
+use crate::mapping::service::{self as mapping, show_endpoint, show_ports};
 use crate::{Value, object};
 
 fn version(meta: &Meta) -> Value {
     object! { "Index": meta.version }
 }
 
-pub(super) fn resources(resources: Option<&Resources>) -> Value {
+pub(crate) fn resources(resources: Option<&Resources>) -> Value {
     let Some(resources) = resources else { return Value::Struct(Vec::new()) };
     object! {
         "NanoCPUs": Value::from(resources.nano_cpus).or_omitted(),
@@ -28,9 +28,9 @@ pub(super) fn resources(resources: Option<&Resources>) -> Value {
 
 /// Converts a node to Docker's `swarm.Node`, adding `Reserved` and `Free`.
 pub fn node(node: &Node) -> Value {
-    let spec = node.spec.clone().unwrap_or_default();
+    let spec = node.spec();
     let host = node.description.clone().unwrap_or_default();
-    let status = node.status.clone().unwrap_or_default();
+    let status = node.status();
     let meta = node.meta.unwrap_or_default();
     let platform = host.platform.unwrap_or_default();
     let manager = match node.manager() {
@@ -81,7 +81,7 @@ pub fn node(node: &Node) -> Value {
 /// Converts a payload to Docker's `swarm.Secret` or `swarm.Config`. Only configs include their
 /// data.
 pub fn payload(payload: &Payload) -> Value {
-    let spec = payload.spec.clone().unwrap_or_default();
+    let spec = payload.spec();
     let meta = payload.meta.unwrap_or_default();
     let data = match spec.kind() {
         PayloadKind::Config => Value::Bytes(payload.data.clone()),
@@ -93,8 +93,8 @@ pub fn payload(payload: &Payload) -> Value {
         "CreatedAt": time(meta.created_at.as_ref()),
         "UpdatedAt": time(meta.updated_at.as_ref()),
         "Spec": object! {
-            "Name": spec.name,
-            "Labels": spec.labels,
+            "Name": &spec.name,
+            "Labels": spec.labels.clone(),
             "Data": data,
             "Templating": match spec.is_template {
                 true => object! { "Name": "golang" },
@@ -107,7 +107,7 @@ pub fn payload(payload: &Payload) -> Value {
 
 /// Converts a service to Docker's `swarm.Service`.
 pub fn service(service: &Service) -> Value {
-    let spec = service.spec.clone().unwrap_or_default();
+    let spec = service.spec();
     let meta = service.meta.unwrap_or_default();
     let vip = |vip: &shoal_proto::v1::Vip| {
         object! { "NetworkID": &vip.network_id, "Addr": format!("{}/{}", vip.address, vip.prefix_length) }
@@ -120,11 +120,11 @@ pub fn service(service: &Service) -> Value {
         "Version": version(&meta),
         "CreatedAt": time(meta.created_at.as_ref()),
         "UpdatedAt": time(meta.updated_at.as_ref()),
-        "Spec": service_spec(&spec),
-        "PreviousSpec": before.map_or(Value::OMITTED, service_spec),
+        "Spec": mapping::show(spec),
+        "PreviousSpec": before.map_or(Value::OMITTED, mapping::show),
         "Endpoint": object! {
-            "Spec": endpoint(&spec),
-            "Ports": ports(&service.ports),
+            "Spec": show_endpoint(spec),
+            "Ports": show_ports(&service.ports),
             "VirtualIPs": service.vips.iter().filter(|vip| !vip.stable).map(vip).collect::<Vec<_>>(),
         },
         "JobStatus": match spec.mode.and_then(|mode| mode.mode) {
@@ -154,7 +154,7 @@ pub fn service(service: &Service) -> Value {
 /// Converts a task to Docker's `swarm.Task`.
 pub fn task(task: &Task) -> Value {
     let meta = task.meta.unwrap_or_default();
-    let status = task.status.clone().unwrap_or_default();
+    let status = task.status();
     let attached = task.networks.iter().map(|network| {
         object! {
             "Network": object! { "ID": &network.network_id },
@@ -173,7 +173,7 @@ pub fn task(task: &Task) -> Value {
         "CreatedAt": time(meta.created_at.as_ref()),
         "UpdatedAt": time(meta.updated_at.as_ref()),
         "Labels": labels,
-        "Spec": task_spec(&task.spec.clone().unwrap_or_default()),
+        "Spec": mapping::task::show(task.spec()),
         "ServiceID": &task.service_id,
         "Slot": task.slot,
         "NodeID": if task.node_id.is_empty() { &task.pinned_node_id } else { &task.node_id },
@@ -187,7 +187,7 @@ pub fn task(task: &Task) -> Value {
                 "PID": status.pid,
                 "ExitCode": status.exit_code.unwrap_or_default(),
             },
-            "PortStatus": object! { "Ports": ports(&on_host).or_omitted() },
+            "PortStatus": object! { "Ports": show_ports(&on_host).or_omitted() },
         },
         "DesiredState": crate::status::desired(task).to_string(),
         "JobIteration": match task.job_iteration {

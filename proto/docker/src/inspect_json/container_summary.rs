@@ -4,6 +4,7 @@ use shoal_proto::v1::{ContainerSpec, ContainerSummary, PortSpec};
 use shoal_proto::{Timestamp, docker_id};
 
 use super::container::{endpoint, mount};
+use crate::mapping::container::IdForm;
 use crate::status::{status_name, status_text};
 use crate::text::command_line;
 use crate::{Value, object};
@@ -16,12 +17,8 @@ pub fn container_summary(container: &ContainerSummary, now: &Timestamp) -> Value
     let networks = container.endpoints.iter().map(|one| (one.name.clone(), endpoint(one)));
     let mounts = container.mounts.iter().map(|one| mount(one, &ContainerSpec::default()));
     let mode = &container.network_mode;
-    let mode = match mode.strip_prefix("container:") {
-        Some(other) if other.parse::<shoal_proto::TaskId>().is_ok() => {
-            format!("container:{}", docker_id(other))
-        }
-        _ => container.networks.first().unwrap_or(mode).clone(),
-    };
+    let mode =
+        IdForm::Docker.mode(mode).unwrap_or(container.networks.first().unwrap_or(mode).clone());
     object! {
         "Id": docker_id(&container.id),
         "Names": vec![format!("/{}", container.name)],

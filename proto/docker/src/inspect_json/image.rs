@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value as Json;
 use shoal_proto::v1::{ImageSummary, ImageUsage, InspectImageResponse};
 
-use super::container::healthcheck;
+use crate::mapping::healthcheck;
 use crate::{Value, object};
 
 /// Converts an image to Docker's `types.ImageInspect`, adding `ManifestDigest`.
@@ -79,7 +79,7 @@ fn config(own: &Json) -> Value {
         "ExposedPorts": Value::map_or_null(keys("ExposedPorts")).or_omitted(),
         "Env": list("Env"),
         "Cmd": list("Cmd"),
-        "Healthcheck": healthcheck(None, &own["Healthcheck"]),
+        "Healthcheck": healthcheck::show_with_image(None, &own["Healthcheck"]),
         "Volumes": Value::map_or_null(keys("Volumes")),
         "WorkingDir": text("WorkingDir"),
         "Entrypoint": list("Entrypoint"),

@@ -1,4 +1,4 @@
-//! Converts Docker's `mount.Mount`, for containers and services.
+//! Maps Docker's `mount.Mount`, for containers and services.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,16 @@ use serde::Deserialize;
 use shoal_proto::spec::tmpfs;
 use shoal_proto::v1::{self, MountType};
 
-use crate::error::{ApiError, Result};
-use crate::volumes::check_driver;
+use super::{list, optional, unless_empty};
+use crate::request::{RequestError, Result};
+use crate::{Value, object};
+
+/// The advice in errors about volume drivers and cluster volumes.
+pub const CSI_ALTERNATIVE: &str = "use a local volume, whose options can mount network storage";
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct Mount {
+pub(super) struct Mount {
     r#type: String,
     source: String,
     target: String,
@@ -62,10 +66,10 @@ struct ImageOptions {
 }
 
 impl Mount {
-    pub(crate) fn into_proto(mut self) -> Result<v1::Mount> {
+    pub(super) fn into_proto(mut self) -> Result<v1::Mount> {
         let kind = &self.r#type;
         let invalid = |reason: &str| {
-            ApiError::bad_request(format!("invalid mount config for type {kind:?}: {reason}"))
+            RequestError::invalid(format!("invalid mount config for type {kind:?}: {reason}"))
         };
         let mut mount = v1::Mount {
             source: self.source,
@@ -87,7 +91,7 @@ impl Mount {
                 mount.read_only = true;
             }
             "cluster" => {
-                return Err(ApiError::unsupported("CSI volumes", "use a mount of type volume"));
+                return Err(RequestError::unsupported("CSI volumes", "use a mount of type volume"));
             }
             _ => return Err(invalid("mount type unknown")),
         }
@@ -117,7 +121,7 @@ impl VolumeOptions {
         let Self { no_copy, labels, subpath, driver_config: Driver { name, options } } = self;
         check_driver(&name)?;
         if mount.source.is_empty() && !options.is_empty() {
-            return Err(ApiError::unsupported(
+            return Err(RequestError::unsupported(
                 "anonymous volumes with driver options",
                 "name the volume",
             ));
@@ -138,6 +142,64 @@ impl TmpfsOptions {
         let mut options = self.options.iter();
         options
             .try_for_each(|option| tmpfs::set(mount, &option.join("=")))
-            .map_err(ApiError::bad_request)
+            .map_err(RequestError::invalid)
+    }
+}
+
+/// Refuses all volume drivers but `local`.
+///
+/// # Errors
+/// Reports any other driver as unsupported.
+pub fn check_driver(driver: &str) -> Result<()> {
+    match driver {
+        "" | "local" => Ok(()),
+        _ => Err(RequestError::unsupported(
+            &format!("the volume driver {driver:?}"),
+            CSI_ALTERNATIVE,
+        )),
+    }
+}
+
+/// Converts a mount to Docker's `mount.Mount`.
+pub(super) fn show(mount: &v1::Mount) -> Value {
+    let (kind, key, options) = match mount.r#type() {
+        MountType::Volume => ("volume", "VolumeOptions", volume_options(mount)),
+        MountType::Bind => ("bind", "BindOptions", bind_options(mount)),
+        MountType::Tmpfs => ("tmpfs", "TmpfsOptions", tmpfs_options(mount)),
+        MountType::Image => ("image", "ImageOptions", object! { "Subpath": &mount.subpath }),
+    };
+    Value::Struct(vec![
+        ("Type", kind.into()),
+        ("Source", (&mount.source).into()),
+        ("Target", (&mount.target).into()),
+        ("ReadOnly", mount.read_only.into()),
+        (key, unless_empty(options)),
+    ])
+}
+
+fn volume_options(mount: &v1::Mount) -> Value {
+    let volume = mount.volume.clone().unwrap_or_default();
+    object! {
+        "NoCopy": optional(mount.no_copy),
+        "Labels": optional(volume.labels),
+        "Subpath": optional(&mount.subpath),
+        "DriverConfig": unless_empty(object! { "Options": volume.options }),
+    }
+}
+
+fn bind_options(mount: &v1::Mount) -> Value {
+    object! {
+        "Propagation": optional(&mount.propagation),
+        "NonRecursive": optional(mount.recursive == "disabled"),
+        "CreateMountpoint": optional(mount.create_host_path),
+        "ReadOnlyNonRecursive": optional(mount.recursive == "writable"),
+    }
+}
+
+fn tmpfs_options(mount: &v1::Mount) -> Value {
+    object! {
+        "SizeBytes": optional(mount.tmpfs_size_bytes),
+        "Mode": optional(mount.tmpfs_mode),
+        "Options": list(mount.tmpfs_options.iter().map(|option| list(option.splitn(2, '=')))),
     }
 }

@@ -1,25 +1,28 @@
-//! Converts Docker's `swarm.ServiceSpec` to a native spec. The reverse is
-//! [`shoal_docker::inspect_json::service_spec`].
+//! Maps Docker's `swarm.ServiceSpec`.
 
 mod container;
-mod mount;
-mod task;
+pub mod merge;
+pub(crate) mod task;
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use shoal_proto::ProtoDuration;
-use shoal_proto::api::time::proto_duration;
+use serde_json::Value as Json;
 use shoal_proto::net::port::coalesce;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     self, EndpointMode, PortProtocol, PublishMode, UpdateFailureAction, UpdateOrder,
 };
 
-use super::{Labels, choice};
-use crate::error::{ApiError, Result};
-use crate::request::Document;
+use super::{duration, nanoseconds};
+use crate::request::{self, RequestError, Result, choice};
+use crate::{Value, object};
+
+type Labels = BTreeMap<String, String>;
+
+/// The default monitor period of an update, in nanoseconds.
+const DEFAULT_MONITOR: i64 = 5_000_000_000;
 
 const USE_CTL: &str = "set it in a compose file and use `ctl deploy`";
 const UNSUPPORTED: [(&str, &str); 13] = [
@@ -97,24 +100,28 @@ struct Port {
     publish_mode: String,
 }
 
-/// A log, volume or template driver.
+/// A log or template driver.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct Driver {
-    pub(super) name: String,
+pub struct Driver {
+    /// The name, or empty for the default driver.
+    pub name: String,
     options: Labels,
 }
 
 /// Parses a service spec. The managers validate the result.
-pub(super) fn parse(document: &Document) -> Result<v1::ServiceSpec> {
-    document.refuse(&UNSUPPORTED)?;
-    let spec: ServiceSpec = document.decode()?;
+///
+/// # Errors
+/// Fails if a field is invalid or unsupported.
+pub fn parse(document: &Json) -> Result<v1::ServiceSpec> {
+    request::refuse(document, &UNSUPPORTED)?;
+    let spec: ServiceSpec = request::decode(document)?;
     let modes = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
     let ports: Vec<_> = spec.endpoint_spec.ports.into_iter().map(port).collect::<Result<_>>()?;
     Ok(v1::ServiceSpec {
         name: spec.name,
         labels: spec.labels,
-        task: Some(task::convert(spec.task_template, spec.networks)?),
+        task: Some(task::read(spec.task_template, spec.networks)?),
         mode: Some(v1::ServiceMode { mode: Some(mode(spec.mode)?) }),
         ports: coalesce(&ports),
         endpoint_mode: choice("EndpointSpec.Mode", &spec.endpoint_spec.mode, &modes)?.into(),
@@ -122,11 +129,6 @@ pub(super) fn parse(document: &Document) -> Result<v1::ServiceSpec> {
         rollback: spec.rollback_config.as_ref().map(update_config).transpose()?,
         ..Default::default()
     })
-}
-
-/// Converts nanoseconds, of which 0 selects the default.
-fn duration(nanoseconds: u64) -> Option<ProtoDuration> {
-    (nanoseconds > 0).then(|| proto_duration(Duration::from_nanos(nanoseconds)))
 }
 
 fn mode(mode: ServiceMode) -> Result<Mode> {
@@ -142,7 +144,7 @@ fn mode(mode: ServiceMode) -> Result<Mode> {
             Ok(Mode::ReplicatedJob(v1::ReplicatedJobMode { max_concurrent, total_completions }))
         }
         (None, None, None, Some(_)) => Ok(Mode::GlobalJob(v1::GlobalJobMode {})),
-        _ => Err(ApiError::bad_request("invalid Mode: specify only one service mode")),
+        _ => Err(RequestError::invalid("invalid Mode: specify only one service mode")),
     }
 }
 
@@ -173,4 +175,93 @@ fn port(port: Port) -> Result<v1::PortSpec> {
         mode: choice("PublishMode", &port.publish_mode, &modes)?.into(),
         ..Default::default()
     })
+}
+
+/// Shows a service spec, adding `Schedule`.
+pub(crate) fn show(spec: &v1::ServiceSpec) -> Value {
+    let mode = match spec.mode.as_ref().and_then(|mode| mode.mode.as_ref()) {
+        Some(Mode::Replicated(mode)) => {
+            object! { "Replicated": object! { "Replicas": mode.replicas } }
+        }
+        None => object! { "Replicated": object! { "Replicas": 1 } },
+        Some(Mode::Global(_)) => object! { "Global": Value::Struct(Vec::new()) },
+        Some(Mode::ReplicatedJob(mode)) => object! {
+            "ReplicatedJob": object! {
+                "MaxConcurrent": match mode.max_concurrent {
+                    0 => mode.total_completions,
+                    limit => limit,
+                },
+                "TotalCompletions": mode.total_completions,
+            },
+        },
+        Some(Mode::GlobalJob(_)) => object! { "GlobalJob": Value::Struct(Vec::new()) },
+    };
+    let is_job = matches!(
+        spec.mode.and_then(|mode| mode.mode),
+        Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_))
+    );
+    let config = |config: Option<v1::UpdateConfig>| {
+        if is_job { Value::OMITTED } else { show_rollout(&config.unwrap_or_default()) }
+    };
+    object! {
+        "Name": &spec.name,
+        "Labels": spec.labels.clone(),
+        "TaskTemplate": task::show(spec.task()),
+        "Mode": mode,
+        "UpdateConfig": config(spec.update),
+        "RollbackConfig": config(spec.rollback),
+        "EndpointSpec": show_endpoint(spec),
+        "Schedule": spec.schedule.as_ref().map_or(Value::OMITTED, |schedule| object! {
+            "Cron": &schedule.cron,
+            "TimeZone": &schedule.time_zone,
+            "Suspended": schedule.suspended,
+        }),
+    }
+}
+
+fn show_rollout(config: &v1::UpdateConfig) -> Value {
+    object! {
+        "Parallelism": config.parallelism.unwrap_or(1),
+        "Delay": nanoseconds(config.delay.as_ref()),
+        "FailureAction": match config.failure_action() {
+            UpdateFailureAction::Pause => "pause",
+            UpdateFailureAction::Continue => "continue",
+            UpdateFailureAction::Rollback => "rollback",
+        },
+        "Monitor": config.monitor.map_or(DEFAULT_MONITOR, |set| nanoseconds(Some(&set))),
+        "MaxFailureRatio": config.max_failure_ratio,
+        "Order": match config.order() {
+            UpdateOrder::StopFirst => "stop-first",
+            UpdateOrder::StartFirst => "start-first",
+        },
+    }
+}
+
+pub(crate) fn show_endpoint(spec: &v1::ServiceSpec) -> Value {
+    object! {
+        "Mode": match spec.endpoint_mode() {
+            EndpointMode::Vip => "vip",
+            EndpointMode::Dnsrr => "dnsrr",
+        },
+        "Ports": show_ports(&spec.ports),
+    }
+}
+
+pub(crate) fn show_ports(ports: &[v1::PortSpec]) -> Value {
+    Value::List(
+        ports.iter().flat_map(v1::PortSpec::individual_ports).map(|one| show_port(&one)).collect(),
+    )
+}
+
+fn show_port(port: &v1::PortSpec) -> Value {
+    object! {
+        "Name": Value::from(&port.name).or_omitted(),
+        "Protocol": port.protocol().to_string(),
+        "TargetPort": port.target_port,
+        "PublishedPort": port.published_port,
+        "PublishMode": match port.mode() {
+            PublishMode::Ingress => "ingress",
+            PublishMode::Host => "host",
+        },
+    }
 }

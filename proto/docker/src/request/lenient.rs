@@ -64,9 +64,11 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let Some(entries) = known_fields(self.0, fields) else {
+        if !self.0.is_object() && !self.0.is_null() {
             return Err(Error::custom(format!("expected an object for {name}")));
-        };
+        }
+        let entries = fields.iter().map(|name| (*name, Self(field(self.0, name))));
+        let entries: Vec<_> = entries.filter(|(_, value)| !value.0.is_null()).collect();
         visitor.visit_map(MapDeserializer::new(entries.into_iter()))
     }
 
@@ -93,21 +95,11 @@ impl<'de> Deserializer<'de> for Lenient<'de> {
     }
 }
 
-/// Returns the last non-null value of each field, or `None` if `value` is not an object or null.
-fn known_fields<'a>(
-    value: &'a Value,
-    fields: &[&'static str],
-) -> Option<Vec<(&'static str, Lenient<'a>)>> {
-    if value.is_null() {
-        return Some(Vec::new());
-    }
-    let entries = value.as_object()?;
-    let lookup = |field: &'static str| {
-        let mut entries = entries.iter().filter(|(_, value)| !value.is_null());
-        let (_, value) = entries.rfind(|(key, _)| key.eq_ignore_ascii_case(field))?;
-        Some((field, Lenient(value)))
-    };
-    Some(fields.iter().copied().filter_map(lookup).collect())
+/// Returns the last non-null value of the field `name` in any case, or else null.
+pub(crate) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    let mut entries = object.as_object().into_iter().flatten();
+    let found = entries.rfind(|(key, value)| !value.is_null() && key.eq_ignore_ascii_case(name));
+    found.map_or(&Value::Null, |(_, value)| value)
 }
 
 #[cfg(test)]

@@ -1,67 +1,238 @@
-//! Converts Docker's `container.HostConfig`, except for resource limits and networks.
+//! Maps Docker's `container.HostConfig`, except for the settings that can be updated.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Deserialize;
-use shoal_docker::mount;
-use shoal_proto::v1::{self, ContainerConfig, ContainerSpec, LogDriver, MountType};
+use serde_json::Value as Json;
+use shoal_proto::v1::{self, LogDriver, MountType};
 
-use super::mounts::Mount;
-use super::ports::{self, PortBinding};
-use super::resources::RestartPolicy;
-use crate::error::{ApiError, Result};
-use crate::volumes::check_driver;
+use super::{Reference, ReferenceKind, ports};
+use crate::mapping::field::{Field, Settings, field, store, value};
+use crate::mapping::mount::{self, Mount};
+use crate::mapping::{list, optional, read_oom_score, read_ulimits};
+use crate::mount as short_mount;
+use crate::request::{RequestError, Result};
+use crate::{Value, object};
 
 /// Maximum `Count` of a device request.
 const MAX_GPUS: i64 = 64;
+const DEFAULT_SHM_BYTES: i64 = 64 << 20;
+
+pub(super) const FIELDS: &[Field] = &[
+    Field::new("Binds", show_binds, read_binds).repeated(),
+    Field::input("Tmpfs", read_tmpfs).repeated(),
+    Field::new("Mounts", show_mounts, read_mounts).repeated(),
+    // Inherited mounts are listed like the container's own.
+    Field::new("VolumesFrom", |_| Value::list_or_null(Vec::<String>::new()), read_volumes_from)
+        .repeated(),
+    Field::input("VolumeDriver", |_, json| mount::check_driver(&value::<String>(json)?)).repeated(),
+    field!("LogConfig", spec.log, show_log, read_log),
+    Field::new("NetworkMode", show_network_mode, |to, json| {
+        store(&mut to.pending.network_mode, json, Ok)
+    }),
+    field!("PortBindings", config.ports, ports::show_bindings, ports::read_bindings),
+    field!("AutoRemove", config.auto_remove),
+    field!("Annotations", spec.annotations, optional).repeated(),
+    field!("CapAdd", spec.cap_add, Value::list_or_null),
+    field!("CapDrop", spec.cap_drop, Value::list_or_null),
+    field!("CgroupnsMode", spec.cgroup_mode, |mode| or(&mode, "private")),
+    field!("Dns", spec.dns),
+    field!("DnsOptions", spec.dns_options),
+    field!("DnsSearch", spec.dns_search),
+    field!("ExtraHosts", spec.extra_hosts, show_extra_hosts, read_extra_hosts),
+    field!("GroupAdd", spec.group_add, Value::list_or_null),
+    field!("IpcMode", spec.ipc_mode, |mode| or(&mode, "private")),
+    Field::new("Links", show_links, read_links).repeated(),
+    field!("OomScoreAdj", spec.oom_score_adj, |score| score.unwrap_or(0).into(), read_oom_score),
+    field!("PidMode", spec.pid_mode),
+    field!("Privileged", spec.privileged),
+    field!("PublishAllPorts", config.publish_all),
+    field!("ReadonlyRootfs", spec.read_only),
+    field!("SecurityOpt", spec.security, Value::list_or_null, read_security).repeated(),
+    Field::input("MaskedPaths", |to, json| store(&mut to.pending.masked_paths, json, Ok))
+        .repeated(),
+    Field::input("ReadonlyPaths", |to, json| store(&mut to.pending.readonly_paths, json, Ok))
+        .repeated(),
+    field!("UTSMode", spec.uts_mode),
+    field!("UsernsMode", spec.userns_mode),
+    field!("ShmSize", spec.shm_size_bytes, show_shm_size),
+    field!("Sysctls", spec.sysctls),
+    Field::new("ConsoleSize", show_console_size, read_console_size),
+    field!("CgroupParent", spec.cgroup_parent),
+    field!("Devices", spec.devices, show_devices, read_devices),
+    field!("DeviceCgroupRules", spec.device_cgroup_rules, Value::list_or_null),
+    field!("DeviceRequests", spec.cdi_devices, show_cdi_devices, read_cdi_devices).repeated(),
+    field!("Ulimits", spec.ulimits, show_ulimits, read_ulimits),
+    field!("Init", spec.init),
+    Field::input("Runtime", check_runtime).repeated(),
+    Field::input("Isolation", check_isolation).repeated(),
+    Field::ignored("ContainerIDFile").repeated(),
+];
+
+/// Applies the rules that span several fields.
+pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()> {
+    for one in &spec.mounts {
+        let source = &one.source;
+        match one.r#type() {
+            MountType::Volume => {
+                short_mount::check_volume_name(source).map_err(RequestError::invalid)?;
+            }
+            MountType::Bind if !source.starts_with('/') => {
+                return Err(RequestError::invalid(format!(
+                    "invalid mount path {source:?}: it must be absolute"
+                )));
+            }
+            _ => {}
+        }
+    }
+    match (pending.masked_paths.as_deref(), pending.readonly_paths.as_deref()) {
+        (None, None) => {}
+        (Some([]), Some([])) => spec.security.push("systempaths=unconfined".to_owned()),
+        _ => {
+            return Err(RequestError::unsupported(
+                "custom MaskedPaths and ReadonlyPaths",
+                "omit both for the defaults, or leave both empty to expose all paths",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn or(text: &str, fallback: &str) -> Value {
+    Value::from(if text.is_empty() { fallback } else { text })
+}
+
+/// Returns a mount in the notation of `Binds`, unless that would lose options.
+fn short_notation(one: &v1::Mount) -> Option<String> {
+    let mode = if one.read_only { ":ro" } else { "" };
+    let short = format!("{}:{}{mode}", one.source, one.target);
+    let parsed = short_mount::volume(&short).ok()?;
+    (mount::show(&parsed).to_json() == mount::show(one).to_json()).then_some(short)
+}
+
+fn show_binds(from: &Settings) -> Value {
+    // Anonymous volumes are in `Config.Volumes`.
+    let named = from.spec.mounts.iter().filter(|one| !one.source.is_empty());
+    named.filter_map(short_notation).collect::<Vec<_>>().into()
+}
+
+fn read_binds(to: &mut Settings, json: &Json) -> Result<()> {
+    for text in value::<Vec<String>>(json)? {
+        to.spec.mounts.push(short_mount::volume(&text).map_err(RequestError::invalid)?);
+    }
+    Ok(())
+}
+
+fn read_tmpfs(to: &mut Settings, json: &Json) -> Result<()> {
+    for (target, options) in value::<BTreeMap<String, String>>(json)? {
+        to.spec.mounts.push(short_mount::tmpfs(&target, &options).map_err(RequestError::invalid)?);
+    }
+    Ok(())
+}
+
+fn show_mounts(from: &Settings) -> Value {
+    let long = from.spec.mounts.iter().filter(|one| short_notation(one).is_none());
+    Value::List(long.map(mount::show).collect())
+}
+
+fn read_mounts(to: &mut Settings, json: &Json) -> Result<()> {
+    for one in value::<Vec<Mount>>(json)? {
+        to.spec.mounts.push(one.into_proto()?);
+    }
+    Ok(())
+}
+
+fn read_volumes_from(to: &mut Settings, json: &Json) -> Result<()> {
+    for text in value::<Vec<String>>(json)? {
+        let (name, read_only) = short_mount::volumes_from(&text).map_err(RequestError::invalid)?;
+        let kind = ReferenceKind::Volumes { read_only };
+        to.pending.references.push(Reference { container: name.to_owned(), kind });
+    }
+    Ok(())
+}
+
+fn show_links(from: &Settings) -> Value {
+    let link = |link: &String| {
+        let (alias, other) = link.split_once('=').unwrap_or((link.as_str(), link.as_str()));
+        format!("/{other}:/{}/{alias}", from.config.name)
+    };
+    Value::list_or_null(from.spec.links.iter().map(link).collect())
+}
+
+/// Reads `OTHER[:ALIAS]`, or `/OTHER:/OWN/ALIAS` as in an inspect response.
+fn read_links(to: &mut Settings, json: &Json) -> Result<()> {
+    for text in value::<Vec<String>>(json)? {
+        let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
+        let alias = alias.rsplit('/').next().unwrap_or(alias).to_owned();
+        let kind = ReferenceKind::Link { alias };
+        to.pending.references.push(Reference { container: name.to_owned(), kind });
+    }
+    Ok(())
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct HostConfig {
-    pub(super) network_mode: String,
-    pub(super) links: Vec<String>,
-    pub(super) volumes_from: Vec<String>,
-    annotations: BTreeMap<String, String>,
-    auto_remove: bool,
-    binds: Vec<String>,
-    cap_add: Vec<String>,
-    cap_drop: Vec<String>,
-    cgroup_parent: String,
-    cgroupns_mode: String,
-    /// Rows and columns.
-    console_size: Vec<u32>,
-    device_cgroup_rules: Vec<String>,
-    device_requests: Vec<DeviceRequest>,
-    devices: Vec<Device>,
-    dns: Vec<String>,
-    dns_options: Vec<String>,
-    dns_search: Vec<String>,
-    extra_hosts: Vec<String>,
-    group_add: Vec<String>,
-    init: bool,
-    ipc_mode: String,
-    isolation: String,
-    log_config: LogConfig,
-    masked_paths: Option<Vec<String>>,
-    mounts: Vec<Mount>,
-    oom_score_adj: i32,
-    pid_mode: String,
-    port_bindings: BTreeMap<String, Vec<PortBinding>>,
-    privileged: bool,
-    publish_all_ports: bool,
-    readonly_paths: Option<Vec<String>>,
-    readonly_rootfs: bool,
-    restart_policy: RestartPolicy,
-    runtime: String,
-    security_opt: Vec<String>,
-    shm_size: i64,
-    sysctls: BTreeMap<String, String>,
-    tmpfs: BTreeMap<String, String>,
-    ulimits: Vec<Ulimit>,
-    userns_mode: String,
-    uts_mode: String,
-    volume_driver: String,
+struct LogConfig {
+    r#type: String,
+    config: BTreeMap<String, String>,
+}
+
+fn show_log(log: Option<LogDriver>) -> Value {
+    let log = log.unwrap_or_default();
+    object! { "Type": or(&log.name, "json-file"), "Config": log.options }
+}
+
+fn read_log(log: LogConfig) -> Result<Option<LogDriver>> {
+    let log = LogDriver { name: log.r#type, options: log.config };
+    Ok(Some(log).filter(|log| *log != LogDriver::default()))
+}
+
+fn show_network_mode(from: &Settings) -> Value {
+    let first = from.config.networks.first().map_or("default", |first| &first.network);
+    or(&from.spec.network_mode, first)
+}
+
+fn show_extra_hosts(hosts: Vec<String>) -> Value {
+    Value::list_or_null(hosts.iter().map(|host| host.replacen('=', ":", 1)).collect())
+}
+
+fn read_extra_hosts(hosts: Vec<String>) -> Result<Vec<String>> {
+    hosts.iter().map(|host| extra_host(host)).collect()
+}
+
+/// Converts `NAME:ADDRESS` to the native `NAME=ADDRESS`.
+fn extra_host(text: &str) -> Result<String> {
+    let (name, address) = text.split_once([':', '=']).unwrap_or_default();
+    let address = address.trim_matches(['[', ']']);
+    let is_address = address == "host-gateway" || address.parse::<IpAddr>().is_ok();
+    if name.is_empty() || name.contains(char::is_whitespace) || !is_address {
+        return Err(RequestError::invalid(format!(
+            "invalid extra host {text:?}: expected NAME:ADDRESS"
+        )));
+    }
+    Ok(format!("{name}={address}"))
+}
+
+fn read_security(mut options: Vec<String>) -> Result<Vec<String>> {
+    // These name Docker's default profiles, whose equivalents apply anyway.
+    options.retain(|one| !["seccomp=builtin", "apparmor=docker-default"].contains(&one.as_str()));
+    Ok(options)
+}
+
+fn show_shm_size(bytes: i64) -> Value {
+    Value::Int(if bytes == 0 { DEFAULT_SHM_BYTES } else { bytes })
+}
+
+fn show_console_size(from: &Settings) -> Value {
+    vec![from.config.console_rows, from.config.console_columns].into()
+}
+
+fn read_console_size(to: &mut Settings, json: &Json) -> Result<()> {
+    let size: Vec<u32> = value(json)?;
+    to.config.console_rows = size.first().copied().unwrap_or(0);
+    to.config.console_columns = size.get(1).copied().unwrap_or(0);
+    Ok(())
 }
 
 #[derive(Default, Deserialize)]
@@ -70,6 +241,26 @@ struct Device {
     path_on_host: String,
     path_in_container: String,
     cgroup_permissions: String,
+}
+
+fn show_devices(devices: Vec<v1::Device>) -> Value {
+    let device = |device: &v1::Device| {
+        object! {
+            "PathOnHost": &device.host_path,
+            "PathInContainer": or(&device.container_path, &device.host_path),
+            "CgroupPermissions": or(&device.access, "rwm"),
+        }
+    };
+    Value::List(devices.iter().map(device).collect())
+}
+
+fn read_devices(devices: Vec<Device>) -> Result<Vec<v1::Device>> {
+    let device = |device: Device| v1::Device {
+        host_path: device.path_on_host,
+        container_path: device.path_in_container,
+        access: device.cgroup_permissions,
+    };
+    Ok(devices.into_iter().map(device).collect())
 }
 
 #[derive(Default, Deserialize)]
@@ -81,152 +272,12 @@ struct DeviceRequest {
     capabilities: Vec<Vec<String>>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct LogConfig {
-    r#type: String,
-    config: BTreeMap<String, String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Ulimit {
-    name: String,
-    soft: i64,
-    hard: i64,
-}
-
-impl HostConfig {
-    /// Adds the settings to `spec` and returns a configuration that contains it.
-    pub(super) fn into_config(mut self, spec: ContainerSpec) -> Result<ContainerConfig> {
-        self.check_runtime()?;
-        let device = |device: Device| v1::Device {
-            host_path: device.path_on_host,
-            container_path: device.path_in_container,
-            access: device.cgroup_permissions,
-        };
-        let ulimit = |Ulimit { name, soft, hard }| v1::Ulimit { name, soft, hard };
-        let (mounts, security) = (self.take_mounts()?, self.security()?);
-        let log = LogDriver { name: self.log_config.r#type, options: self.log_config.config };
-        let spec = ContainerSpec {
-            mounts,
-            security,
-            annotations: self.annotations,
-            cap_add: self.cap_add,
-            cap_drop: self.cap_drop,
-            cdi_devices: cdi_devices(self.device_requests)?,
-            cgroup_mode: self.cgroupns_mode,
-            cgroup_parent: self.cgroup_parent,
-            device_cgroup_rules: self.device_cgroup_rules,
-            devices: self.devices.into_iter().map(device).collect(),
-            dns: self.dns,
-            dns_options: self.dns_options,
-            dns_search: self.dns_search,
-            extra_hosts: self
-                .extra_hosts
-                .iter()
-                .map(|one| extra_host(one))
-                .collect::<Result<_>>()?,
-            group_add: self.group_add,
-            init: self.init,
-            ipc_mode: self.ipc_mode,
-            log: Some(log).filter(|log| *log != LogDriver::default()),
-            oom_score_adj: Some(self.oom_score_adj).filter(|score| *score != 0),
-            pid_mode: self.pid_mode,
-            privileged: self.privileged,
-            read_only: self.readonly_rootfs,
-            shm_size_bytes: self.shm_size,
-            sysctls: self.sysctls,
-            ulimits: self.ulimits.into_iter().map(ulimit).collect(),
-            userns_mode: self.userns_mode,
-            uts_mode: self.uts_mode,
-            ..spec
-        };
-        Ok(ContainerConfig {
-            spec: Some(spec),
-            auto_remove: self.auto_remove,
-            restart: self.restart_policy.to_proto()?,
-            ports: ports::published(self.port_bindings)?,
-            publish_all: self.publish_all_ports,
-            console_rows: self.console_size.first().copied().unwrap_or(0),
-            console_columns: self.console_size.get(1).copied().unwrap_or(0),
-            ..ContainerConfig::default()
-        })
-    }
-
-    fn check_runtime(&self) -> Result<()> {
-        if !["", "runc", "io.containerd.runc.v2", "shoal"].contains(&self.runtime.as_str()) {
-            let feature = format!("the runtime {:?}", self.runtime);
-            return Err(ApiError::unsupported(
-                &feature,
-                "use the default runtime, and --gpus for GPUs",
-            ));
-        }
-        match self.isolation.as_str() {
-            "" | "default" => Ok(()),
-            _ => Err(ApiError::unsupported("HostConfig.Isolation", "use the default isolation")),
-        }
-    }
-
-    fn take_mounts(&mut self) -> Result<Vec<v1::Mount>> {
-        check_driver(&self.volume_driver)?;
-        let binds = self.binds.iter().map(|text| mount::volume(text));
-        let tmpfs = self.tmpfs.iter().map(|(target, options)| mount::tmpfs(target, options));
-        let short = binds.chain(tmpfs).map(|mount| mount.map_err(ApiError::bad_request));
-        let mounts: Vec<v1::Mount> =
-            short.chain(self.mounts.drain(..).map(Mount::into_proto)).collect::<Result<_>>()?;
-        for one in &mounts {
-            let source = &one.source;
-            match one.r#type() {
-                MountType::Volume => {
-                    mount::check_volume_name(source).map_err(ApiError::bad_request)?
-                }
-                MountType::Bind if !source.starts_with('/') => {
-                    return Err(ApiError::bad_request(format!(
-                        "invalid mount path {source:?}: it must be absolute"
-                    )));
-                }
-                _ => {}
-            }
-        }
-        Ok(mounts)
-    }
-
-    fn security(&self) -> Result<Vec<String>> {
-        let mut options = self.security_opt.clone();
-        // These name Docker's default profiles, whose equivalents apply anyway.
-        options.retain(|option| {
-            !["seccomp=builtin", "apparmor=docker-default"].contains(&option.as_str())
-        });
-        match (self.masked_paths.as_deref(), self.readonly_paths.as_deref()) {
-            (None, None) => {}
-            (Some([]), Some([])) => options.push("systempaths=unconfined".to_owned()),
-            _ => {
-                return Err(ApiError::unsupported(
-                    "custom MaskedPaths and ReadonlyPaths",
-                    "omit both for the defaults, or leave both empty to expose all paths",
-                ));
-            }
-        }
-        Ok(options)
-    }
-}
-
-/// Converts `NAME:ADDRESS` to the native `NAME=ADDRESS`.
-fn extra_host(text: &str) -> Result<String> {
-    let (name, address) = text.split_once([':', '=']).unwrap_or_default();
-    let address = address.trim_matches(['[', ']']);
-    let is_address = address == "host-gateway" || address.parse::<IpAddr>().is_ok();
-    if name.is_empty() || name.contains(char::is_whitespace) || !is_address {
-        return Err(ApiError::bad_request(format!(
-            "invalid extra host {text:?}: expected NAME:ADDRESS"
-        )));
-    }
-    Ok(format!("{name}={address}"))
+fn show_cdi_devices(names: Vec<String>) -> Value {
+    list((!names.is_empty()).then(|| object! { "Driver": "cdi", "DeviceIDs": names }))
 }
 
 /// Returns the CDI names of the requested devices. The node determines the vendor of a GPU.
-fn cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
+fn read_cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
     let (mut names, mut count) = (Vec::new(), 0);
     for request in requests {
         let is_gpu = request.driver == "nvidia"
@@ -234,7 +285,7 @@ fn cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
         if request.driver == "cdi" {
             names.extend(request.device_ids);
         } else if !is_gpu || request.count > MAX_GPUS {
-            return Err(ApiError::unsupported(
+            return Err(RequestError::unsupported(
                 "this device request",
                 "request CDI devices by name",
             ));
@@ -247,4 +298,27 @@ fn cdi_devices(requests: Vec<DeviceRequest>) -> Result<Vec<String>> {
     }
     names.extend((0..count).map(|index| format!("gpu={index}")));
     Ok(names)
+}
+
+fn show_ulimits(limits: Vec<v1::Ulimit>) -> Value {
+    let ulimit =
+        |one: &v1::Ulimit| object! { "Name": &one.name, "Hard": one.hard, "Soft": one.soft };
+    Value::list_or_null(limits.iter().map(ulimit).collect())
+}
+
+fn check_runtime(_: &mut Settings, json: &Json) -> Result<()> {
+    match value::<String>(json)?.as_str() {
+        "" | "runc" | "io.containerd.runc.v2" | "shoal" => Ok(()),
+        other => Err(RequestError::unsupported(
+            &format!("the runtime {other:?}"),
+            "use the default runtime, and --gpus for GPUs",
+        )),
+    }
+}
+
+fn check_isolation(_: &mut Settings, json: &Json) -> Result<()> {
+    match value::<String>(json)?.as_str() {
+        "" | "default" => Ok(()),
+        _ => Err(RequestError::unsupported("HostConfig.Isolation", "use the default isolation")),
+    }
 }

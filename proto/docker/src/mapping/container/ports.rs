@@ -1,14 +1,15 @@
-//! Converts `ExposedPorts` and `PortBindings`.
+//! Maps `ExposedPorts` and `PortBindings`.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU16;
 
 use serde::Deserialize;
-use shoal_docker::text::port_range;
 use shoal_proto::net::port::coalesce;
-use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
+use shoal_proto::net::port::syntax::{range, split_protocol, without_empty_protocol};
+use shoal_proto::v1::{PortSpec, PublishMode};
 
-use crate::error::{ApiError, Result};
+use super::config::Set;
+use crate::request::{RequestError, Result};
+use crate::{Value, object};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -17,65 +18,73 @@ pub(super) struct PortBinding {
     host_port: String,
 }
 
-fn invalid(text: &str) -> ApiError {
-    ApiError::bad_request(format!("invalid port specification: {text:?}"))
+fn invalid(text: &str) -> RequestError {
+    RequestError::invalid(format!("invalid port specification: {text:?}"))
 }
 
-/// Parses `PORT[/PROTOCOL]`.
-fn container_port(text: &str) -> Result<PortSpec> {
-    let (port, protocol) = text.split_once('/').unwrap_or((text, ""));
-    let protocol = match protocol.to_ascii_lowercase().as_str() {
-        "" | "tcp" => PortProtocol::Tcp,
-        "udp" => PortProtocol::Udp,
-        "sctp" => PortProtocol::Sctp,
-        _ => return Err(invalid(text)),
-    };
-    Ok(PortSpec {
+/// Formats a container port as `PORT/PROTOCOL`.
+pub(super) fn key(port: &PortSpec) -> String {
+    format!("{}/{}", port.target_port, port.protocol())
+}
+
+/// Parses `PORT[-PORT][/PROTOCOL]`.
+fn container_ports(key: &str) -> Result<impl Iterator<Item = PortSpec>> {
+    let (ports, protocol) =
+        split_protocol(without_empty_protocol(key)).map_err(|_| invalid(key))?;
+    Ok(range(ports, 1).map_err(|_| invalid(key))?.map(move |target_port| PortSpec {
         protocol: protocol.into(),
-        target_port: port.parse::<NonZeroU16>().map_err(|_| invalid(text))?.get().into(),
+        target_port,
         mode: PublishMode::Host.into(),
         ..PortSpec::default()
-    })
+    }))
 }
 
 /// Parses the keys of `ExposedPorts`, in which Compose also sends ranges.
-pub(super) fn exposed<'a>(keys: impl Iterator<Item = &'a String>) -> Result<Vec<PortSpec>> {
+pub(super) fn read_exposed(keys: Set) -> Result<Vec<PortSpec>> {
     let mut ports = Vec::new();
-    for key in keys {
-        let (range, protocol) = key.split_once('/').unwrap_or((key, ""));
-        let (first, last) = port_range(range).ok_or_else(|| invalid(key))?;
-        let port = container_port(&format!("{first}/{protocol}"))?;
-        ports.extend(
-            (first..=last).map(|target| PortSpec { target_port: target.into(), ..port.clone() }),
-        );
+    for key in keys.keys() {
+        ports.extend(container_ports(key)?);
         if ports.len() > usize::from(u16::MAX) {
-            return Err(ApiError::bad_request("a container can expose at most 65535 ports"));
+            return Err(RequestError::invalid("a container can expose at most 65535 ports"));
         }
     }
     Ok(ports)
 }
 
 /// Converts the bindings, merging consecutive ports into ranges.
-pub(super) fn published(bindings: BTreeMap<String, Vec<PortBinding>>) -> Result<Vec<PortSpec>> {
+pub(super) fn read_bindings(bindings: BTreeMap<String, Vec<PortBinding>>) -> Result<Vec<PortSpec>> {
     let mut ports = Vec::new();
     for (key, mut bindings) in bindings {
+        let target = container_ports(&key)?.next().filter(|_| !key.contains('-'));
+        let target = target.ok_or_else(|| invalid(&key))?;
         // As in Docker, a port without bindings is published on any free port.
         if bindings.is_empty() {
             bindings.push(PortBinding::default());
         }
         for PortBinding { host_ip, host_port } in bindings {
-            let mut port = PortSpec { host_ip, ..container_port(&key)? };
-            match port_range(&host_port) {
-                Some((first, last)) if first == last => port.published_port = first.into(),
-                Some((first, last)) => {
-                    (port.published_from, port.published_to) = (first.into(), last.into())
-                }
-                None if matches!(host_port.as_str(), "" | "0") => {}
-                None => return Err(invalid(&host_port)),
+            let mut port = PortSpec { host_ip, ..target.clone() };
+            if !matches!(host_port.as_str(), "" | "0") {
+                port.set_host_ports(range(&host_port, 1).map_err(|_| invalid(&host_port))?);
             }
             ports.push(port);
         }
     }
     ports.sort_by_cached_key(|port| (port.protocol, port.host_ip.clone(), port.target_port));
     Ok(coalesce(&ports))
+}
+
+/// Builds `PortBindings` from the requested ports. An unspecified address or port is an empty
+/// string.
+pub(super) fn show_bindings(ports: Vec<PortSpec>) -> Value {
+    let mut found: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    for port in ports.iter().flat_map(PortSpec::individual_ports) {
+        let at = found.entry(key(&port)).or_default();
+        let number = match (port.published_port, port.published_from) {
+            (0, 0) => String::new(),
+            (0, first) => format!("{first}-{}", port.published_to),
+            (number, _) => number.to_string(),
+        };
+        at.push(object! { "HostIp": &port.host_ip, "HostPort": number });
+    }
+    found.into()
 }

@@ -1,38 +1,99 @@
-//! The settings that create and update requests share: resource limits and the restart policy.
+//! Maps the fields of `HostConfig` that can be updated: resource limits and the restart policy.
+
+use std::mem::take;
 
 use serde::Deserialize;
+use serde_json::Value as Json;
 use shoal_proto::v1::{
     BlockIo, ContainerLimits, ContainerRestart, ContainerRestartPolicy, DeviceLimit,
 };
 
-use crate::error::{ApiError, Result};
+use crate::mapping::field::{Field, Settings, field, store, value};
+use crate::mapping::list;
+use crate::request::{RequestError, Result};
+use crate::{Value, object};
 
-/// The limits in Docker's `container.Resources`.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub(super) struct Resources {
-    memory: i64,
-    memory_swap: i64,
-    memory_reservation: i64,
-    memory_swappiness: Option<i64>,
-    kernel_memory: i64,
-    kernel_memory_tcp: i64,
-    oom_kill_disable: bool,
-    nano_cpus: i64,
-    cpu_shares: u64,
-    cpu_quota: i64,
-    cpu_period: u64,
-    cpu_realtime_period: i64,
-    cpu_realtime_runtime: i64,
-    cpuset_cpus: String,
-    cpuset_mems: String,
-    pids_limit: Option<i64>,
-    blkio_weight: u32,
-    blkio_weight_device: Vec<BlockDevice>,
-    blkio_device_read_bps: Vec<BlockDevice>,
-    blkio_device_write_bps: Vec<BlockDevice>,
-    blkio_device_read_iops: Vec<BlockDevice>,
-    blkio_device_write_iops: Vec<BlockDevice>,
+pub(super) const FIELDS: &[Field] = &[
+    field!("RestartPolicy", config.restart, show_restart, read_restart),
+    field!("CpuShares", limits.cpu_shares),
+    field!("Memory", limits.memory_bytes, Value::from, read_amount),
+    field!("NanoCpus", limits.nano_cpus, Value::from, read_amount),
+    field!("BlkioWeight", block_io.weight),
+    field!("BlkioWeightDevice", block_io.device_weights, show_weights, read_devices).repeated(),
+    field!("BlkioDeviceReadBps", block_io.read_bytes, show_rates, read_devices).repeated(),
+    field!("BlkioDeviceWriteBps", block_io.write_bytes, show_rates, read_devices).repeated(),
+    field!("BlkioDeviceReadIOps", block_io.read_operations, show_rates, read_devices).repeated(),
+    field!("BlkioDeviceWriteIOps", block_io.write_operations, show_rates, read_devices).repeated(),
+    field!("CpuPeriod", limits.cpu_period),
+    field!("CpuQuota", limits.cpu_quota),
+    Field::input("CpuRealtimePeriod", refuse_real_time),
+    Field::input("CpuRealtimeRuntime", refuse_real_time),
+    field!("CpusetCpus", limits.cpuset_cpus),
+    field!("CpusetMems", limits.cpuset_mems),
+    Field::input("KernelMemory", read_kernel_memory),
+    Field::input("KernelMemoryTCP", read_kernel_memory),
+    field!("MemoryReservation", limits.memory_reservation_bytes, Value::from, read_amount),
+    Field::new("MemorySwap", show_swap, |to, json| {
+        store(&mut to.limits.memory_swap_bytes, json, Ok)
+    }),
+    field!("MemorySwappiness", limits.memory_swappiness, show_swappiness, read_swappiness),
+    field!("OomKillDisable", limits.oom_kill_disable),
+    field!("PidsLimit", limits.pids, show_pids, read_pids),
+];
+
+/// Assembles the limits that were read. `pids` is -1 if the request removes that limit.
+pub(super) fn take_limits(from: &mut Settings) -> ContainerLimits {
+    let block_io = Some(take(&mut from.block_io)).filter(|set| *set != BlockIo::default());
+    ContainerLimits { block_io, ..take(&mut from.limits) }
+}
+
+/// Describes the limits that have no effect.
+pub(super) fn warnings(from: &Settings) -> Vec<String> {
+    let warning = "kernel memory limits have no effect; the memory limit includes kernel memory";
+    Vec::from_iter(from.pending.limits_kernel_memory.then(|| warning.to_owned()))
+}
+
+fn read_kernel_memory(to: &mut Settings, json: &Json) -> Result<()> {
+    to.pending.limits_kernel_memory |= value::<i64>(json)? > 0;
+    Ok(())
+}
+
+fn refuse_real_time(_: &mut Settings, json: &Json) -> Result<()> {
+    match value::<i64>(json)? {
+        0 => Ok(()),
+        _ => Err(RequestError::unsupported("real-time CPU budgets", "use CpuShares or CpusetCpus")),
+    }
+}
+
+fn read_amount(amount: i64) -> Result<i64> {
+    if amount < 0 {
+        return Err(RequestError::invalid("memory and CPU limits must not be negative"));
+    }
+    Ok(amount)
+}
+
+/// Shows the limit on memory plus swap, which defaults to twice the memory limit.
+fn show_swap(from: &Settings) -> Value {
+    Value::Int(match from.limits.memory_swap_bytes {
+        0 => from.limits.memory_bytes.saturating_mul(2),
+        set => set,
+    })
+}
+
+fn show_swappiness(swappiness: Option<u32>) -> Value {
+    swappiness.map_or(Value::NIL, Value::from)
+}
+
+fn read_swappiness(swappiness: Option<i64>) -> Result<Option<u32>> {
+    Ok(swappiness.and_then(|value| value.try_into().ok()))
+}
+
+fn show_pids(pids: i64) -> Value {
+    if pids == 0 { Value::NIL } else { pids.into() }
+}
+
+fn read_pids(pids: Option<i64>) -> Result<i64> {
+    Ok(pids.map_or(0, |pids| if pids > 0 { pids } else { -1 }))
 }
 
 /// A device with either a rate or a weight.
@@ -44,80 +105,52 @@ struct BlockDevice {
     weight: u64,
 }
 
-impl Resources {
-    /// Describes the limits that have no effect.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let warning =
-            "kernel memory limits have no effect; the memory limit includes kernel memory";
-        Vec::from_iter(
-            (self.kernel_memory > 0 || self.kernel_memory_tcp > 0).then(|| warning.to_owned()),
-        )
-    }
+fn show_rates(devices: Vec<DeviceLimit>) -> Value {
+    list(devices.into_iter().map(|one| object! { "Path": one.path, "Rate": one.rate }))
+}
 
-    /// Converts the limits. `pids` is -1 if the request removes that limit.
-    pub(super) fn limits(self) -> Result<ContainerLimits> {
-        if self.cpu_realtime_period != 0 || self.cpu_realtime_runtime != 0 {
-            return Err(ApiError::unsupported(
-                "real-time CPU budgets",
-                "use CpuShares or CpusetCpus",
-            ));
-        }
-        if self.memory.min(self.memory_reservation).min(self.nano_cpus) < 0 {
-            return Err(ApiError::bad_request("memory and CPU limits must not be negative"));
-        }
-        let limit =
-            |one: BlockDevice| DeviceLimit { path: one.path, rate: one.rate.max(one.weight) };
-        let limits = |devices: Vec<BlockDevice>| devices.into_iter().map(limit).collect();
-        let block_io = BlockIo {
-            weight: self.blkio_weight,
-            device_weights: limits(self.blkio_weight_device),
-            read_bytes: limits(self.blkio_device_read_bps),
-            write_bytes: limits(self.blkio_device_write_bps),
-            read_operations: limits(self.blkio_device_read_iops),
-            write_operations: limits(self.blkio_device_write_iops),
-        };
-        Ok(ContainerLimits {
-            memory_bytes: self.memory,
-            memory_swap_bytes: self.memory_swap,
-            memory_reservation_bytes: self.memory_reservation,
-            memory_swappiness: self.memory_swappiness.and_then(|value| value.try_into().ok()),
-            oom_kill_disable: self.oom_kill_disable,
-            nano_cpus: self.nano_cpus,
-            cpu_shares: self.cpu_shares,
-            cpu_quota: self.cpu_quota,
-            cpu_period: self.cpu_period,
-            cpuset_cpus: self.cpuset_cpus,
-            cpuset_mems: self.cpuset_mems,
-            pids: self.pids_limit.map_or(0, |pids| if pids > 0 { pids } else { -1 }),
-            block_io: Some(block_io).filter(|block_io| *block_io != BlockIo::default()),
-        })
-    }
+fn show_weights(devices: Vec<DeviceLimit>) -> Value {
+    list(devices.into_iter().map(|one| object! { "Path": one.path, "Weight": one.rate }))
+}
+
+fn read_devices(devices: Vec<BlockDevice>) -> Result<Vec<DeviceLimit>> {
+    let limit = |one: BlockDevice| DeviceLimit { path: one.path, rate: one.rate.max(one.weight) };
+    Ok(devices.into_iter().map(limit).collect())
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct RestartPolicy {
+struct RestartPolicy {
     name: String,
     maximum_retry_count: u32,
 }
 
-impl RestartPolicy {
-    /// Converts the policy. Returns `None` if the request has none.
-    pub(super) fn to_proto(&self) -> Result<Option<ContainerRestartPolicy>> {
-        let max_retries = self.maximum_retry_count;
-        let condition = match (self.name.as_str(), max_retries) {
-            ("", _) => return Ok(None),
-            ("no", 0) => ContainerRestart::No,
-            ("always", 0) => ContainerRestart::Always,
-            ("unless-stopped", 0) => ContainerRestart::UnlessStopped,
-            ("on-failure", _) => ContainerRestart::OnFailure,
-            (name, _) => {
-                return Err(ApiError::bad_request(format!(
-                    "invalid restart policy {name:?}: use no, always, unless-stopped or on-failure; \
-                     only on-failure has a maximum retry count"
-                )));
-            }
-        };
-        Ok(Some(ContainerRestartPolicy { condition: condition.into(), max_retries }))
-    }
+fn show_restart(policy: Option<ContainerRestartPolicy>) -> Value {
+    let policy = policy.unwrap_or_default();
+    let name = match policy.condition() {
+        ContainerRestart::No => "no",
+        ContainerRestart::OnFailure => "on-failure",
+        ContainerRestart::Always => "always",
+        ContainerRestart::UnlessStopped => "unless-stopped",
+    };
+    object! { "Name": name, "MaximumRetryCount": policy.max_retries }
+}
+
+/// Converts the policy. Returns `None` if the request has none.
+fn read_restart(policy: RestartPolicy) -> Result<Option<ContainerRestartPolicy>> {
+    let max_retries = policy.maximum_retry_count;
+    let condition = match (policy.name.as_str(), max_retries) {
+        ("", _) => return Ok(None),
+        ("no", 0) => ContainerRestart::No,
+        ("always", 0) => ContainerRestart::Always,
+        ("unless-stopped", 0) => ContainerRestart::UnlessStopped,
+        ("on-failure", _) => ContainerRestart::OnFailure,
+        (name, _) => {
+            return Err(RequestError::invalid(format!(
+                "invalid restart policy {name:?}: use no, always, unless-stopped or on-failure; \
+                 only on-failure has a maximum retry count"
+            )));
+        }
+    };
+    Ok(Some(ContainerRestartPolicy { condition: condition.into(), max_retries }))
 }

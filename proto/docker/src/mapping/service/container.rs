@@ -1,46 +1,164 @@
-//! Converts Docker's `swarm.ContainerSpec`.
+//! Maps Docker's `swarm.ContainerSpec`.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
-use shoal_proto::v1::{self, PayloadKind};
+use serde_json::Value as Json;
+use shoal_proto::ProtoDuration;
+use shoal_proto::v1::{self, ContainerSpec, PayloadKind, VolumeReplicas};
 
-use super::duration;
-use super::mount::{self, Mount};
-use crate::error::{ApiError, Result};
-use crate::swarm::{Labels, choice};
+use crate::mapping::field::{Field, Settings, field, value};
+use crate::mapping::mount::{self, Mount};
+use crate::mapping::{
+    duration, healthcheck, list, nanoseconds, optional, read_oom_score, read_ulimits, unless_empty,
+};
+use crate::request::{RequestError, Result, choice};
+use crate::{Value, object};
+
+const DEFAULT_FILE_MODE: u32 = 0o444;
+
+/// An update changes only the settings that `merge.rs` also lists.
+const FIELDS: &[Field] = &[
+    field!("Image", spec.image),
+    field!("Labels", spec.labels),
+    field!("Command", spec.command, list),
+    field!("Args", spec.args, list),
+    field!("Hostname", spec.hostname, optional),
+    field!("Env", spec.env, list),
+    field!("Dir", spec.working_dir, optional),
+    field!("User", spec.user, optional),
+    field!("Groups", spec.group_add, list),
+    Field::new("Privileges", |from| show_privileges(&from.spec), read_privileges),
+    field!("StopSignal", spec.stop_signal, optional),
+    field!("TTY", spec.tty),
+    field!("OpenStdin", spec.open_stdin, optional),
+    field!("ReadOnly", spec.read_only),
+    field!("Mounts", spec.mounts, show_mounts, read_mounts),
+    field!("StopGracePeriod", spec.stop_grace_period, show_grace_period, read_grace_period),
+    field!("Healthcheck", spec.healthcheck, healthcheck::show, healthcheck::read),
+    field!("Hosts", spec.extra_hosts, show_hosts, read_hosts),
+    Field::new("DNSConfig", show_dns, read_dns),
+    Field::new(
+        "Secrets",
+        |from| show_references(&from.spec, PayloadKind::Secret, ["SecretID", "SecretName"]),
+        |to, json| read_references(&mut to.spec, PayloadKind::Secret, json),
+    ),
+    Field::new(
+        "Configs",
+        |from| show_references(&from.spec, PayloadKind::Config, ["ConfigID", "ConfigName"]),
+        |to, json| read_references(&mut to.spec, PayloadKind::Config, json),
+    ),
+    field!("Init", spec.init),
+    field!("Sysctls", spec.sysctls),
+    field!("CapabilityAdd", spec.cap_add, list),
+    field!("CapabilityDrop", spec.cap_drop, list),
+    field!("Ulimits", spec.ulimits, show_ulimits, read_ulimits),
+    field!("OomScoreAdj", spec.oom_score_adj, |score| optional(score.unwrap_or(0)), read_oom_score),
+    Field::input("Isolation", |_, json| match value::<String>(json)?.as_str() {
+        "" | "default" => Ok(()),
+        _ => Err(RequestError::unsupported("Isolation", "it is for Windows; use the default")),
+    }),
+];
+
+pub(super) fn show(spec: &ContainerSpec) -> Value {
+    Settings { spec: spec.clone(), ..Settings::default() }.show(&[FIELDS], &Json::Null)
+}
+
+pub(super) fn read(json: &Json) -> Result<ContainerSpec> {
+    let mut settings = Settings::default();
+    settings.read(&[FIELDS], "ContainerSpec", json)?;
+    let mut spec = settings.spec;
+    (spec.set_command, spec.set_args) = (!spec.command.is_empty(), !spec.args.is_empty());
+    // An entrypoint of one empty string resets that of the image.
+    if spec.command == [""] {
+        spec.command.clear();
+    }
+    Ok(spec)
+}
+
+fn show_mounts(mounts: Vec<v1::Mount>) -> Value {
+    Value::List(mounts.iter().map(mount::show).collect())
+}
+
+fn read_mounts(mounts: Vec<Mount>) -> Result<Vec<v1::Mount>> {
+    mounts.into_iter().map(|one| with_data_policy(one.into_proto()?)).collect()
+}
+
+/// Applies the compose extensions for volumes. They are labels here, because Docker's CLI does not
+/// send extensions.
+fn with_data_policy(mut mount: v1::Mount) -> Result<v1::Mount> {
+    let Some(volume) = &mount.volume else { return Ok(mount) };
+    let flag = [("false", false), ("true", true)];
+    let replicas = [("shared", VolumeReplicas::Shared), ("separate", VolumeReplicas::Separate)];
+    for (name, value) in volume.labels.iter().filter(|(_, value)| !value.is_empty()) {
+        match name.as_str() {
+            "x-shoal-replicas" => mount.replicas = choice(name, value, &replicas)?.into(),
+            "x-shoal-disposable" => mount.disposable = choice(name, value, &flag)?,
+            "x-shoal-shared" => mount.shared_storage = choice(name, value, &flag)?,
+            _ => {}
+        }
+    }
+    Ok(mount)
+}
+
+fn show_grace_period(grace: Option<ProtoDuration>) -> Value {
+    grace.map_or(Value::OMITTED, |grace| nanoseconds(Some(&grace)).into())
+}
+
+fn read_grace_period(nanoseconds: Option<u64>) -> Result<Option<ProtoDuration>> {
+    Ok(nanoseconds.map(|set| duration(set).unwrap_or_default()))
+}
+
+fn show_ulimits(limits: Vec<v1::Ulimit>) -> Value {
+    list(limits.iter().map(|one| object! { "Name": &one.name, "Soft": one.soft, "Hard": one.hard }))
+}
+
+fn show_hosts(hosts: Vec<String>) -> Value {
+    let hosts = hosts.iter().filter_map(|entry| entry.split_once('='));
+    list(hosts.map(|(name, address)| format!("{address} {name}")))
+}
+
+/// Converts lines in the format of hosts(5).
+fn read_hosts(lines: Vec<String>) -> Result<Vec<String>> {
+    /// The longest IPv6 address. The limit matters because each name gets a copy.
+    const MAX_ADDRESS_LEN: usize = 45;
+    const MAX_NAMES: usize = 10_000;
+    let mut hosts = Vec::new();
+    for line in lines {
+        let parts = line.trim().split_once(char::is_whitespace);
+        let Some((address, names)) = parts.filter(|(address, _)| address.len() <= MAX_ADDRESS_LEN)
+        else {
+            let message = format!("invalid Hosts entry {line:?}: expected ADDRESS NAME");
+            return Err(RequestError::invalid(message));
+        };
+        if hosts.len() + names.split_whitespace().count() > MAX_NAMES {
+            return Err(RequestError::invalid(format!("Hosts is limited to {MAX_NAMES} names")));
+        }
+        hosts.extend(names.split_whitespace().map(|name| format!("{name}={address}")));
+    }
+    Ok(hosts)
+}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct ContainerSpec {
-    image: String,
-    labels: Labels,
-    command: Vec<String>,
-    args: Vec<String>,
-    hostname: String,
-    env: Vec<String>,
-    dir: String,
-    user: String,
-    groups: Vec<String>,
-    privileges: Privileges,
-    init: bool,
-    stop_signal: String,
-    tty: bool,
-    open_stdin: bool,
-    read_only: bool,
-    mounts: Vec<Mount>,
-    stop_grace_period: Option<u64>,
-    healthcheck: Option<HealthCheck>,
-    hosts: Vec<String>,
-    dns_config: DnsConfig,
-    secrets: Vec<Reference>,
-    configs: Vec<Reference>,
-    isolation: String,
-    sysctls: Labels,
-    capability_add: Vec<String>,
-    capability_drop: Vec<String>,
-    ulimits: Vec<Ulimit>,
-    oom_score_adj: i32,
+struct DnsConfig {
+    nameservers: Vec<String>,
+    search: Vec<String>,
+    options: Vec<String>,
+}
+
+fn show_dns(from: &Settings) -> Value {
+    unless_empty(object! {
+        "Nameservers": list(&from.spec.dns),
+        "Search": list(&from.spec.dns_search),
+        "Options": list(&from.spec.dns_options),
+    })
+}
+
+fn read_dns(Settings { spec, .. }: &mut Settings, json: &Json) -> Result<()> {
+    let DnsConfig { nameservers, search, options } = value(json)?;
+    (spec.dns, spec.dns_search, spec.dns_options) = (nameservers, search, options);
+    Ok(())
 }
 
 #[derive(Default, Deserialize)]
@@ -65,23 +183,45 @@ struct Confinement {
     profile: String,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct HealthCheck {
-    test: Vec<String>,
-    interval: u64,
-    timeout: u64,
-    start_period: u64,
-    start_interval: u64,
-    retries: u32,
+fn show_privileges(spec: &ContainerSpec) -> Value {
+    let option = |prefix| spec.security.iter().find_map(|one| one.strip_prefix::<&str>(prefix));
+    unless_empty(object! {
+        "SELinuxContext": unless_empty(object! { "Disable": option("label=") == Some("disable") }),
+        "Seccomp": match option("seccomp=") {
+            None => Value::OMITTED,
+            Some("unconfined") => object! { "Mode": "unconfined" },
+            Some(profile) => object! { "Mode": "custom", "Profile": Value::Bytes(profile.into()) },
+        },
+        "AppArmor": match option("apparmor=") {
+            Some("unconfined") => object! { "Mode": "disabled" },
+            _ => Value::OMITTED,
+        },
+        "NoNewPrivileges": spec.no_new_privileges,
+    })
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct DnsConfig {
-    nameservers: Vec<String>,
-    search: Vec<String>,
-    options: Vec<String>,
+fn read_privileges(to: &mut Settings, json: &Json) -> Result<()> {
+    let privileges: Privileges = value(json)?;
+    to.spec.no_new_privileges = privileges.no_new_privileges;
+    to.spec.security = security(&privileges)?;
+    Ok(())
+}
+
+fn security(privileges: &Privileges) -> Result<Vec<String>> {
+    let Privileges { seccomp, app_armor, selinux_context, .. } = privileges;
+    let profile =
+        BASE64_STANDARD.decode(&seccomp.profile).ok().and_then(|raw| String::from_utf8(raw).ok());
+    let profile = profile
+        .ok_or_else(|| RequestError::invalid("invalid Seccomp.Profile: expected JSON in base64"))?;
+    let seccomp_modes =
+        [("default", None), ("unconfined", Some("unconfined")), ("custom", Some(&*profile))];
+    let app_armor_modes = [("default", None), ("disabled", Some("unconfined"))];
+    let options = [
+        ("seccomp", choice("Seccomp.Mode", &seccomp.mode, &seccomp_modes)?),
+        ("apparmor", choice("AppArmor.Mode", &app_armor.mode, &app_armor_modes)?),
+        ("label", selinux_context.disable.then_some("disable")),
+    ];
+    Ok(options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect())
 }
 
 #[derive(Default, Deserialize)]
@@ -103,105 +243,31 @@ struct File {
     mode: Option<u32>,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-struct Ulimit {
-    name: String,
-    soft: i64,
-    hard: i64,
-}
-
-pub(super) fn convert(spec: ContainerSpec) -> Result<v1::ContainerSpec> {
-    if !matches!(&*spec.isolation, "" | "default") {
-        return Err(ApiError::unsupported("Isolation", "it is for Windows; use the default"));
-    }
-    let secrets = spec.secrets.into_iter().map(|one| reference(PayloadKind::Secret, one));
-    let configs = spec.configs.into_iter().map(|one| reference(PayloadKind::Config, one));
-    let ulimit = |Ulimit { name, soft, hard }| v1::Ulimit { name, soft, hard };
-    Ok(v1::ContainerSpec {
-        image: spec.image,
-        labels: spec.labels,
-        set_command: !spec.command.is_empty(),
-        // An entrypoint of one empty string resets that of the image.
-        command: if spec.command == [""] { Vec::new() } else { spec.command },
-        set_args: !spec.args.is_empty(),
-        args: spec.args,
-        hostname: spec.hostname,
-        env: spec.env,
-        working_dir: spec.dir,
-        user: spec.user,
-        group_add: spec.groups,
-        no_new_privileges: spec.privileges.no_new_privileges,
-        security: security(&spec.privileges)?,
-        init: spec.init,
-        stop_signal: spec.stop_signal,
-        tty: spec.tty,
-        open_stdin: spec.open_stdin,
-        read_only: spec.read_only,
-        mounts: spec.mounts.into_iter().map(mount::convert).collect::<Result<_>>()?,
-        stop_grace_period: spec.stop_grace_period.map(|set| duration(set).unwrap_or_default()),
-        healthcheck: spec.healthcheck.map(health_check),
-        extra_hosts: extra_hosts(&spec.hosts)?,
-        dns: spec.dns_config.nameservers,
-        dns_search: spec.dns_config.search,
-        dns_options: spec.dns_config.options,
-        payloads: secrets.chain(configs).collect::<Result<_>>()?,
-        sysctls: spec.sysctls,
-        cap_add: spec.capability_add,
-        cap_drop: spec.capability_drop,
-        ulimits: spec.ulimits.into_iter().map(ulimit).collect(),
-        oom_score_adj: Some(spec.oom_score_adj).filter(|score| *score != 0),
-        ..Default::default()
-    })
-}
-
-fn health_check(check: HealthCheck) -> v1::HealthCheck {
-    v1::HealthCheck {
-        test: check.test,
-        interval: duration(check.interval),
-        timeout: duration(check.timeout),
-        start_period: duration(check.start_period),
-        start_interval: duration(check.start_interval),
-        retries: check.retries,
-    }
-}
-
-/// Converts lines in the format of hosts(5).
-fn extra_hosts(lines: &[String]) -> Result<Vec<String>> {
-    /// The longest IPv6 address. The limit matters because each name gets a copy.
-    const MAX_ADDRESS_LEN: usize = 45;
-    const MAX_NAMES: usize = 10_000;
-    let mut hosts = Vec::new();
-    for line in lines {
-        let parts = line.trim().split_once(char::is_whitespace);
-        let Some((address, names)) = parts.filter(|(address, _)| address.len() <= MAX_ADDRESS_LEN)
-        else {
-            let message = format!("invalid Hosts entry {line:?}: expected ADDRESS NAME");
-            return Err(ApiError::bad_request(message));
+fn show_references(
+    spec: &ContainerSpec,
+    kind: PayloadKind,
+    [id, name]: [&'static str; 2],
+) -> Value {
+    list(spec.payloads.iter().filter(|used| used.kind() == kind).map(|used| {
+        let file = object! {
+            "Name": &used.target,
+            "UID": used.uid.unwrap_or_default().to_string(),
+            "GID": used.gid.unwrap_or_default().to_string(),
+            "Mode": if used.mode == 0 { DEFAULT_FILE_MODE } else { used.mode },
         };
-        if hosts.len() + names.split_whitespace().count() > MAX_NAMES {
-            return Err(ApiError::bad_request(format!("Hosts is limited to {MAX_NAMES} names")));
-        }
-        hosts.extend(names.split_whitespace().map(|name| format!("{name}={address}")));
-    }
-    Ok(hosts)
+        Value::Struct(vec![
+            ("File", file),
+            (id, (&used.payload_id).into()),
+            (name, (&used.name).into()),
+        ])
+    }))
 }
 
-fn security(privileges: &Privileges) -> Result<Vec<String>> {
-    let Privileges { seccomp, app_armor, selinux_context, .. } = privileges;
-    let profile =
-        BASE64_STANDARD.decode(&seccomp.profile).ok().and_then(|raw| String::from_utf8(raw).ok());
-    let profile = profile
-        .ok_or_else(|| ApiError::bad_request("invalid Seccomp.Profile: expected JSON in base64"))?;
-    let seccomp_modes =
-        [("default", None), ("unconfined", Some("unconfined")), ("custom", Some(&*profile))];
-    let app_armor_modes = [("default", None), ("disabled", Some("unconfined"))];
-    let options = [
-        ("seccomp", choice("Seccomp.Mode", &seccomp.mode, &seccomp_modes)?),
-        ("apparmor", choice("AppArmor.Mode", &app_armor.mode, &app_armor_modes)?),
-        ("label", selinux_context.disable.then_some("disable")),
-    ];
-    Ok(options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect())
+fn read_references(spec: &mut ContainerSpec, kind: PayloadKind, json: &Json) -> Result<()> {
+    for used in value::<Vec<Reference>>(json)? {
+        spec.payloads.push(reference(kind, used)?);
+    }
+    Ok(())
 }
 
 fn reference(kind: PayloadKind, used: Reference) -> Result<v1::PayloadReference> {
@@ -209,7 +275,7 @@ fn reference(kind: PayloadKind, used: Reference) -> Result<v1::PayloadReference>
         PayloadKind::Secret => (used.secret_id, used.secret_name),
         _ => (used.config_id, used.config_name),
     };
-    let invalid = |rule: &str| ApiError::bad_request(format!("invalid {kind} {name}: {rule}"));
+    let invalid = |rule: &str| RequestError::invalid(format!("invalid {kind} {name}: {rule}"));
     let file = used.file.ok_or_else(|| invalid("File is required"))?;
     // The native API takes 0 for the default, with which every user can read the file.
     if file.mode == Some(0) {

@@ -10,7 +10,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use shoal_docker::inspect_json;
 use shoal_proto::net::port::coalesce;
 use shoal_proto::spec::image_name::fully_qualified;
 use shoal_proto::v1::{
@@ -19,40 +18,43 @@ use shoal_proto::v1::{
     UpdateConfig, VolumeOptions,
 };
 
-use super::spec;
-use crate::error::Result;
-use crate::request::Document;
-use crate::version::ApiVersion;
+use crate::request::Result;
+
+/// The major and minor version of Docker's API.
+pub type ApiVersion = (u32, u32);
 
 /// Fields of `ContainerSpec` with the API version that added them. Older clients drop them.
 const LATER_FIELDS: [(&str, ApiVersion); 14] = [
-    ("Init", ApiVersion(1, 37)),
-    ("Sysctls", ApiVersion(1, 40)),
-    ("Mounts.BindOptions.NonRecursive", ApiVersion(1, 40)),
-    ("CapabilityAdd", ApiVersion(1, 41)),
-    ("CapabilityDrop", ApiVersion(1, 41)),
-    ("Ulimits", ApiVersion(1, 41)),
-    ("Mounts.BindOptions.CreateMountpoint", ApiVersion(1, 42)),
-    ("Mounts.BindOptions.ReadOnlyNonRecursive", ApiVersion(1, 44)),
-    ("Healthcheck.StartInterval", ApiVersion(1, 44)),
-    ("Privileges", ApiVersion(1, 44)),
-    ("Mounts.VolumeOptions.Subpath", ApiVersion(1, 45)),
-    ("Mounts.TmpfsOptions.Options", ApiVersion(1, 46)),
-    ("OomScoreAdj", ApiVersion(1, 46)),
-    ("Mounts.ImageOptions", ApiVersion(1, 48)),
+    ("Init", (1, 37)),
+    ("Sysctls", (1, 40)),
+    ("Mounts.BindOptions.NonRecursive", (1, 40)),
+    ("CapabilityAdd", (1, 41)),
+    ("CapabilityDrop", (1, 41)),
+    ("Ulimits", (1, 41)),
+    ("Mounts.BindOptions.CreateMountpoint", (1, 42)),
+    ("Mounts.BindOptions.ReadOnlyNonRecursive", (1, 44)),
+    ("Healthcheck.StartInterval", (1, 44)),
+    ("Privileges", (1, 44)),
+    ("Mounts.VolumeOptions.Subpath", (1, 45)),
+    ("Mounts.TmpfsOptions.Options", (1, 46)),
+    ("OomScoreAdj", (1, 46)),
+    ("Mounts.ImageOptions", (1, 48)),
 ];
 
 /// Returns `current` with the changes that a client of API `version` has made in `new`.
-pub(super) fn apply(
+///
+/// # Errors
+/// Fails if Docker's form of `current` cannot be parsed.
+pub fn apply(
     current: &ServiceSpec,
     mut new: ServiceSpec,
     version: ApiVersion,
 ) -> Result<ServiceSpec> {
-    let mut seen = inspect_json::service_spec(current).to_json();
+    let mut seen = super::show(current).to_json();
     for (path, _) in LATER_FIELDS.into_iter().filter(|(_, added)| version < *added) {
         clear(&mut seen["TaskTemplate"]["ContainerSpec"], path);
     }
-    let base = spec::parse(&Document(seen))?;
+    let base = super::parse(&seen)?;
     if let Some((base, new)) = base.task.as_ref().zip(new.task.as_mut()) {
         keep_same_image(base, new);
     }

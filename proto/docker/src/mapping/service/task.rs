@@ -1,17 +1,19 @@
-//! Converts Docker's `swarm.TaskSpec`.
+//! Maps Docker's `swarm.TaskSpec`.
 
 use serde::Deserialize;
+use serde_json::Value as Json;
 use shoal_proto::v1::{self, RestartCondition};
 
-use super::container::{self, ContainerSpec};
-use super::{Driver, duration};
-use crate::error::{ApiError, Result};
-use crate::swarm::choice;
+use super::{Driver, container};
+use crate::inspect_json::resources;
+use crate::mapping::{duration, nanoseconds};
+use crate::request::{RequestError, Result, choice};
+use crate::{Value, object};
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct TaskSpec {
-    container_spec: ContainerSpec,
+    container_spec: Json,
     resources: Requirements,
     restart_policy: RestartPolicy,
     placement: Placement,
@@ -95,11 +97,11 @@ struct Platform {
 }
 
 /// Converts a task spec. `fallback_networks` apply if it has no networks.
-pub(super) fn convert(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result<v1::TaskSpec> {
+pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result<v1::TaskSpec> {
     if !matches!(&*task.runtime, "" | "container") {
-        return Err(ApiError::unsupported("TaskTemplate.Runtime", "run a container instead"));
+        return Err(RequestError::unsupported("TaskTemplate.Runtime", "run a container instead"));
     }
-    let mut container = container::convert(task.container_spec)?;
+    let mut container = container::read(&task.container_spec)?;
     let Resources { nano_cpus, memory_bytes, pids, .. } = task.resources.limits;
     container.limits =
         Some(v1::ContainerLimits { nano_cpus, memory_bytes, pids, ..Default::default() });
@@ -167,5 +169,71 @@ fn placement(placement: Placement) -> v1::Placement {
         max_replicas_per_node: placement.max_replicas,
         platforms: platforms.collect(),
         ..Default::default()
+    }
+}
+
+/// Shows a task spec, adding `Semantics` and `OnUnhealthy`.
+pub(crate) fn show(spec: &v1::TaskSpec) -> Value {
+    let container = spec.container();
+    let limits = container.limits();
+    let limits = v1::Resources {
+        nano_cpus: limits.nano_cpus,
+        memory_bytes: limits.memory_bytes,
+        pids: limits.pids,
+    };
+    let restart = spec.restart.unwrap_or_default();
+    let placement = spec.placement();
+    let spread = placement.spread.iter().map(|over| {
+        object! { "Spread": object! { "SpreadDescriptor": over } }
+    });
+    let network = |network: &v1::NetworkAttachmentSpec| {
+        object! { "Target": &network.network_id, "Aliases": network.aliases.clone() }
+    };
+    let reserved = spec.reservations.unwrap_or_default();
+    let generic = spec.generic_reservations.iter().map(|one| {
+        object! { "DiscreteResourceSpec": object! { "Kind": &one.kind, "Value": one.count } }
+    });
+    let platforms = placement.platforms.iter().map(|platform| {
+        object! { "Architecture": &platform.architecture, "OS": &platform.os }
+    });
+    let log = container.log.clone();
+    object! {
+        "ContainerSpec": container::show(container),
+        "Resources": object! {
+            "Limits": resources(Some(&limits)),
+            "Reservations": object! {
+                "NanoCPUs": Value::from(reserved.nano_cpus).or_omitted(),
+                "MemoryBytes": Value::from(reserved.memory_bytes).or_omitted(),
+                "Pids": Value::from(reserved.pids).or_omitted(),
+                "GenericResources": Value::List(generic.collect()).or_omitted(),
+            },
+        },
+        "RestartPolicy": object! {
+            "Condition": match restart.condition() {
+                RestartCondition::Any => "any",
+                RestartCondition::OnFailure => "on-failure",
+                RestartCondition::None => "none",
+            },
+            "Delay": nanoseconds(restart.delay.as_ref()),
+            "MaxAttempts": restart.max_attempts,
+            "Window": nanoseconds(restart.window.as_ref()),
+        },
+        "Placement": object! {
+            "Constraints": placement.constraints.clone(),
+            "Preferences": Value::list_or_null(spread.collect::<Vec<_>>()),
+            "MaxReplicas": placement.max_replicas_per_node,
+            "Platforms": Value::List(platforms.collect()).or_omitted(),
+        },
+        "Networks": match container.network_mode.as_str() {
+            mode @ ("host" | "none") => vec![object! { "Target": mode }],
+            _ => spec.networks.iter().map(network).collect::<Vec<_>>(),
+        },
+        "LogDriver": log.map_or(Value::OMITTED, |log| {
+            object! { "Name": log.name, "Options": log.options }
+        }),
+        "ForceUpdate": spec.force_update,
+        "Runtime": "container",
+        "Semantics": spec.semantics().to_string(),
+        "OnUnhealthy": spec.on_unhealthy().to_string(),
     }
 }

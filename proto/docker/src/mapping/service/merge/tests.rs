@@ -3,8 +3,10 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{HttpRoute, PayloadKind, ReplicatedMode, Semantics, ServiceMode};
 
 use super::*;
+use crate::mapping::service;
+use crate::request::RequestError;
 
-const LATEST: ApiVersion = ApiVersion(1, 51);
+const LATEST: ApiVersion = (1, 51);
 
 /// Returns a spec with settings that Docker's API lacks.
 fn native() -> ServiceSpec {
@@ -66,9 +68,9 @@ fn native() -> ServiceSpec {
 }
 
 fn edited(version: ApiVersion, edit: impl FnOnce(&mut Value)) -> ServiceSpec {
-    let mut json = inspect_json::service_spec(&native()).to_json();
+    let mut json = service::show(&native()).to_json();
     edit(&mut json);
-    apply(&native(), spec::parse(&Document(json)).unwrap(), version).unwrap()
+    apply(&native(), service::parse(&json).unwrap(), version).unwrap()
 }
 
 #[test]
@@ -93,7 +95,7 @@ fn old_client_cannot_drop_fields_that_it_does_not_know() {
         clear(json, "TaskTemplate.ContainerSpec.Mounts.VolumeOptions.Subpath");
         clear(json, "TaskTemplate.ContainerSpec.Privileges");
     };
-    assert_eq!(edited(ApiVersion(1, 41), forget), native());
+    assert_eq!(edited((1, 41), forget), native());
     let container = edited(LATEST, forget).task.unwrap().container.unwrap();
     assert!(container.mounts[0].subpath.is_empty() && container.security == ["apparmor=own"]);
 }
@@ -119,10 +121,11 @@ fn edited_elements_keep_their_native_settings() {
 /// Fails if the parser, the view and the merge do not cover the same fields.
 #[test]
 fn every_field_can_be_read_back_set_and_cleared() {
-    let parse = |json: &str| spec::parse(&Document::parse(json.as_bytes()).unwrap()).unwrap();
-    let (full, empty) = (parse(include_str!("full_spec.json")), parse("{}"));
-    assert_eq!(parse(&inspect_json::service_spec(&full).to_json_text()), full);
-    assert_eq!(apply(&empty, full.clone(), LATEST).unwrap(), full);
+    let parse = |json: &str| service::parse(&serde_json::from_str(json).unwrap()).unwrap();
+    let (full, empty) = (parse(include_str!("../../full_service.json")), parse("{}"));
+    assert_eq!(parse(&service::show(&full).to_json_text()), full);
+    let advice = "list every mapped field in `mergeable!`";
+    assert_eq!(apply(&empty, full.clone(), LATEST).unwrap(), full, "{advice}");
     assert_eq!(apply(&full, empty.clone(), LATEST).unwrap(), empty);
 }
 
@@ -134,7 +137,8 @@ fn unsupported_isolation_and_data_settings_are_refused() {
         json!({ "Mounts": [{ "Type": "cluster", "Target": "/a" }] }),
         json!({ "Mounts": [{ "Type": "volume", "Target": "/a", "VolumeOptions": { "DriverConfig": { "Name": "x" } } }] }),
     ] {
-        let document = Document(json!({ "TaskTemplate": { "ContainerSpec": container } }));
-        assert_eq!(spec::parse(&document).unwrap_err().status, 501, "{container}");
+        let document = json!({ "TaskTemplate": { "ContainerSpec": container } });
+        let error = service::parse(&document).unwrap_err();
+        assert!(matches!(error, RequestError::Unsupported { .. }), "{container}: {error}");
     }
 }
