@@ -23,7 +23,7 @@ use shoal_proto::v1::{EndpointMode, NetworkAttachmentSpec, NetworkSpec, TaskStat
 use shoal_proto::{NetworkId, ServiceId};
 
 use crate::clock_random::Context;
-use crate::network::recreate;
+use crate::network_change;
 use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };
@@ -273,7 +273,7 @@ impl Allocator {
 
 /// Checks that the network is not about to be recreated with other addresses.
 fn check_available(store: &Store, network: &Network) -> Result<(), AllocationError> {
-    match recreate::pending_spec(store, network) {
+    match network_change::pending_spec(store, network) {
         Some(spec) => Err(AllocationError::Recreating(spec.name.clone())),
         None => Ok(()),
     }

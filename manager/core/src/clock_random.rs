@@ -1,9 +1,12 @@
 //! Time and randomness injected into the control loops.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::timestamp;
+
+/// Monotonic time since an origin chosen by the caller.
+pub type Instant = Duration;
 
 /// The clock and random source for one run of a control loop.
 pub struct Context<'a> {

@@ -12,8 +12,8 @@ use shoal_proto::{ServiceId, StackId, VolumeId};
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
 use crate::orchestrator::{self, LeaderState};
+use crate::payload_version;
 use crate::scheduler::Scheduler;
-use crate::secrets_configs;
 use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
 use crate::volume_operation::backup::BackupScheduler;
 use crate::{volume, volume_operation};
@@ -285,7 +285,7 @@ impl Control {
         view.stage(changes);
         if std::mem::take(&mut self.has_old_payloads) {
             let mut changes = Changes::default();
-            secrets_configs::collect(&view.store, &mut changes);
+            payload_version::collect(&view.store, &mut changes);
             view.stage(changes);
         }
         let mut changes = Changes::default();

@@ -3,6 +3,9 @@
 //! This crate is pure: it uses no clocks, sockets, files or randomness, and never blocks. Time and
 //! random bits are passed in, and changes are returned. The loops never call each other; they
 //! communicate through the store ([`control_loops`] runs them in sequence over a shared view).
+//!
+//! The modules form five layers, store < rules < loops < operations < access, and no import cycle.
+//! `scripts/layers.py` lists and enforces them.
 
 pub mod access;
 pub mod alert;
@@ -19,9 +22,11 @@ pub mod ingress;
 pub mod lookup;
 mod name;
 pub mod network;
+mod network_change;
 pub mod network_path;
 pub mod node;
 pub mod orchestrator;
+mod payload_version;
 pub mod placement;
 pub mod raft_membership;
 pub mod revision;
@@ -31,6 +36,7 @@ pub mod settings;
 pub mod stack_history;
 pub mod standalone_container;
 pub mod store;
+mod text;
 pub mod upgrade;
 pub mod view;
 pub mod volume;

@@ -1,7 +1,6 @@
 //! Creates, removes and prunes networks, and finds their users.
 
 pub mod local;
-pub(crate) mod recreate;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +17,7 @@ use crate::clock_random::Context;
 use crate::encryption::{self, EncryptionError};
 use crate::name::{NAME_RULE, is_name};
 use crate::revision;
-use crate::secrets_configs::is_implicit;
-use crate::store::{Changes, Container, Key, Network, Object, Stack, Store};
+use crate::store::{Changes, Key, Network, Object, Stack, Store, is_implicit};
 
 /// An invalid field in a network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -108,7 +106,7 @@ pub enum NetworkError {
     InUse {
         /// The network name.
         name: String,
-        /// Full service names, and containers as described by [`describe_container`].
+        /// Full service names, and containers as described by [`Store::describe_container`].
         users: Vec<String>,
     },
 }
@@ -233,14 +231,6 @@ pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
     Ok(())
 }
 
-/// Describes a standalone container as `container NAME on node NODE`.
-#[must_use]
-pub fn describe_container(store: &Store, container: &Container) -> String {
-    let node = store.node(container.node);
-    let node = node.map_or_else(|| container.node.to_string(), |node| node.spec.name.clone());
-    format!("container {} on node {node}", container.name())
-}
-
 /// Returns the full names of the services that need the network, and descriptions of the attached
 /// containers.
 #[must_use]
@@ -251,7 +241,7 @@ pub fn users(store: &Store, network: &Network) -> Vec<String> {
         Key::Container(id) => store.container(id),
         _ => None,
     });
-    users.extend(containers.map(|one| describe_container(store, one)));
+    users.extend(containers.map(|one| store.describe_container(one)));
     users.into_iter().collect()
 }
 

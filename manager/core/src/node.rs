@@ -1,6 +1,8 @@
 //! Operator actions on nodes. Each is validated and then committed as one atomic change.
 
+mod description;
 mod overlay_address;
+mod reclaim;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +19,12 @@ use crate::store::{Changes, Node, Object, Store, Task};
 use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
+pub use description::{ObservedError, check_description, check_name};
 pub use overlay_address::allocate_overlay_addresses;
+pub use reclaim::{ReclaimError, reclaim};
 pub use status::{
-    Registration, flapping_until, heartbeat_timeout, marked_down, marked_ready, record_changes,
-    registered, with_inventory,
+    Registration, heartbeat_timeout, marked_down, marked_ready, record_changes, registered,
+    with_inventory,
 };
 
 /// Tells an operator how to discard a node's cluster membership without losing its volumes.
@@ -194,7 +198,7 @@ pub fn remove(
 }
 
 /// Removes a node like [`remove`], but changes no volume record.
-pub(crate) fn remove_entry(
+fn remove_entry(
     store: &Store,
     node: &Node,
     force: bool,

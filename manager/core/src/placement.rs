@@ -1,13 +1,20 @@
-//! Placement rules that depend only on the node: constraints and platforms. Shared by the
-//! orchestrators and the scheduler.
+//! Placement rules that depend only on the node: constraints, platforms and the backoff of a
+//! flapping node. Shared by the orchestrators and the scheduler.
 
 mod constraint;
 
-use shoal_proto::v1::{Platform, TaskSpec};
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{NodeState, Platform, TaskSpec};
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
 
 use crate::store::Node;
+
+/// How long a node gets no new tasks after going down twice. Doubles each further time.
+const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
 
 /// A task's parsed placement rules.
 #[derive(Debug, Clone, Default)]
@@ -67,4 +74,17 @@ impl PlacementRules {
         let fits = self.platforms.iter().any(|platform| own.can_run(platform));
         (!fits).then_some(Violation::Platform)
     }
+}
+
+/// Returns the time until which a flapping node gets no new tasks, or `None` if it is not in
+/// backoff.
+pub(crate) fn flapping_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
+    if node.status.state() != NodeState::Ready || node.status.recent_down_count < 2 {
+        return None;
+    }
+    let back = system_time(node.status.changed_at.as_ref()?);
+    let doublings = (node.status.recent_down_count - 2).min(16);
+    let until = back + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
+    // Ignore future timestamps from a wrong clock, which would extend the backoff.
+    (back <= now && until > now).then_some(until)
 }

@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use shoal_proto::PayloadId;
 use shoal_proto::spec::template;
 use shoal_proto::v1::{PayloadKind, PayloadReference, PayloadSpec, ServiceSpec};
-use shoal_proto::{PayloadId, StackId};
 
 use crate::clock_random::Context;
 use crate::image::{registry, registry_auth};
 use crate::name::{NAME_RULE, is_name};
-use crate::revision;
-use crate::store::{Changes, Key, Meta, Object, Payload, Store};
+use crate::store::{Changes, Key, Object, Payload, Store};
+use crate::{payload_version, revision};
 
 /// Maximum size of a secret in bytes: 500 KiB, as in Swarm.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
@@ -170,30 +170,7 @@ pub fn create(
     if spec.labels.contains_key("") {
         return Err(PayloadError::Label { label: "=".to_owned() });
     }
-    Ok(add_version(store, spec, data, None, context, changes))
-}
-
-/// Records the creation of the next version of the named payload.
-pub(crate) fn add_version(
-    store: &Store,
-    spec: PayloadSpec,
-    data: &[u8],
-    stack: Option<StackId>,
-    context: &mut Context<'_>,
-    changes: &mut Changes,
-) -> PayloadId {
-    let newest = store.newest_payload(spec.kind(), &spec.name);
-    let id = PayloadId::from_random(context.bits());
-    let payload = Payload {
-        id,
-        meta: Meta::default(),
-        number: newest.map_or(0, |newest| newest.number) + 1,
-        data: data.into(),
-        stack,
-        spec: Arc::new(spec),
-    };
-    changes.create(context, payload);
-    id
+    Ok(payload_version::add(store, spec, data, None, context, changes))
 }
 
 /// Finds the latest version of a payload by name or by the ID of any version.
@@ -257,7 +234,7 @@ pub fn update(
     };
     check(&spec, data)?;
     let full_name = spec.name.clone();
-    let id = add_version(store, spec, data, newest.stack, context, changes);
+    let id = payload_version::add(store, spec, data, newest.stack, context, changes);
     let mut updated = Vec::new();
     let origin = format!("{kind} {full_name} updated");
     for service in store.services().filter(|service| !service.removing) {
@@ -340,26 +317,6 @@ pub(crate) fn references_mut(
     let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
     let of_routes = spec.routes.iter_mut().flat_map(|route| route.secrets_mut());
     container.into_iter().flat_map(|container| &mut container.payloads).chain(of_routes)
-}
-
-/// Returns whether payloads of this kind are created implicitly and deleted with their last user.
-pub(crate) fn is_implicit(kind: PayloadKind) -> bool {
-    matches!(kind, PayloadKind::Files | PayloadKind::ServiceLogin)
-}
-
-/// Returns whether changes to this kind are recorded as events. Manifests are covered by the events
-/// of their tags.
-pub(crate) fn emits_events(kind: PayloadKind) -> bool {
-    !is_implicit(kind) && kind != PayloadKind::Manifest
-}
-
-/// Records the removal of unreferenced old versions.
-pub fn collect(store: &Store, changes: &mut Changes) {
-    for payload in store.older_payloads(is_implicit) {
-        if store.users(Key::Payload(payload.id)).next().is_none() {
-            changes.delete(&Object::Payload(Arc::clone(payload)));
-        }
-    }
 }
 
 #[cfg(test)]

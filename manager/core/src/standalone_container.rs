@@ -1,16 +1,15 @@
 //! Attaches standalone containers to cluster networks and allocates their addresses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::NetworkAttachmentSpec;
-use shoal_proto::{ContainerId, NetworkId, NodeId};
+use shoal_proto::{ContainerId, NodeId};
 
 use crate::allocator;
 use crate::clock_random::Context;
-use crate::dispatch::status_validation::MAX_NAME_LEN;
 use crate::lookup::{self, LookupError};
 use crate::store::{Attachment, Changes, Container, Meta, Object, Store};
+use crate::text::MAX_NAME_LEN;
 
 /// A node's request to set the cluster networks of a standalone container.
 #[derive(Debug, Clone)]
@@ -171,24 +170,6 @@ pub fn set_networks(
         }
     }
     Ok(networks)
-}
-
-/// Detaches standalone containers from the networks being deleted.
-pub(crate) fn detach_containers(
-    store: &Store,
-    gone: &BTreeSet<NetworkId>,
-    context: &Context<'_>,
-    changes: &mut Changes,
-) {
-    let is_gone = |held: &Attachment| gone.contains(&held.network);
-    for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
-        let mut left = (**container).clone();
-        left.networks.retain(|held| !is_gone(held));
-        match left.networks.is_empty() {
-            true => changes.delete(&Object::Container(Arc::clone(container))),
-            false => changes.update(context, left),
-        }
-    }
 }
 
 /// Returns the bytes that a container counts against [`MAX_NAME_BYTES_PER_NODE`].

@@ -11,6 +11,7 @@ mod alert;
 mod certificate;
 mod change;
 mod convert;
+pub mod copy_id;
 mod events;
 mod index;
 mod invariants;
@@ -48,9 +49,9 @@ pub use reservations::Reserved;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;
 pub use unique_keys::Claim;
-pub use volume::Volume;
+pub use volume::{Volume, describe_volume};
 
-pub(crate) use object::container_name;
+pub(crate) use object::{container_name, is_implicit};
 pub(crate) use reference::for_object as references;
 pub(crate) use reservations::subtract_ranges;
 pub(crate) use routes::hosts_overlap;
@@ -61,8 +62,6 @@ use kind::Tables;
 use reference::UsedBy;
 use unique_keys::Claims;
 use volume_index::VolumeIndex;
-
-use crate::dispatch::status_validation::is_update;
 
 /// The objects of the cluster as of one raft index.
 #[derive(Debug, Clone, Default)]
@@ -233,6 +232,26 @@ impl Store {
         let node = task.node.and_then(|node| self.tables.nodes.get(&node));
         !task.state().is_terminal()
             && node.is_some_and(|node| node.status.state() == NodeState::Down)
+    }
+
+    /// Returns the predecessor whose storage `task` cannot reuse because it runs on `target`.
+    pub(crate) fn previous_task_elsewhere(
+        &self,
+        task: &Task,
+        target: NodeId,
+    ) -> Option<&Arc<Task>> {
+        let earlier = task.predecessors.iter().filter_map(|earlier| self.task(earlier.task));
+        let mut earlier = earlier.filter(|earlier| earlier.had_container());
+        let first = earlier.clone().next()?;
+        earlier.all(|earlier| earlier.node != Some(target)).then_some(first)
+    }
+
+    /// Describes a standalone container as `container NAME on node NODE`.
+    #[must_use]
+    pub fn describe_container(&self, container: &Container) -> String {
+        let node = self.node(container.node);
+        let node = node.map_or_else(|| container.node.to_string(), |node| node.spec.name.clone());
+        format!("container {} on node {node}", container.name())
     }
 
     /// Returns whether the task's node is being drained.
@@ -555,6 +574,18 @@ fn check_version(old: &Object, expected: u64) -> Result<(), Conflict> {
         return Ok(());
     }
     Err(Conflict::Stale { key: old.key(), expected, found })
+}
+
+/// Returns whether a report should replace the stored status. States only increase, and terminal
+/// states are final.
+pub(crate) fn is_update(known: &TaskStatus, reported: &TaskStatus) -> bool {
+    reported.state() >= known.state() && !known.state().is_terminal() && reported != known
+}
+
+/// Returns the cluster's protocol version, or 0 before the cluster is bootstrapped.
+#[must_use]
+pub fn cluster_protocol(store: &Store) -> u32 {
+    store.cluster().map_or(0, |cluster| cluster.state.protocol)
 }
 
 #[cfg(test)]

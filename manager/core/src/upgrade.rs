@@ -11,6 +11,7 @@ use shoal_proto::{Feature, PROTOCOL_VERSION};
 
 use crate::clock_random::Context;
 use crate::settings::Settings;
+pub use crate::store::cluster_protocol;
 use crate::store::{Changes, Node, Store};
 
 /// Error returned when a node's version does not fit the cluster.
@@ -50,12 +51,6 @@ pub enum VersionError {
          on the node, or run \"ctl cluster update --cloud-metadata allow\""
     )]
     IgnoresMetadataBlock,
-}
-
-/// Returns the cluster's protocol version, or 0 before the cluster is bootstrapped.
-#[must_use]
-pub fn cluster_protocol(store: &Store) -> u32 {
-    store.cluster().map_or(0, |cluster| cluster.state.protocol)
 }
 
 /// Checks that a node with the protocol version `found` may have `role`.

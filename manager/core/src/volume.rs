@@ -8,34 +8,29 @@
 
 mod admin;
 pub(crate) mod claim;
-pub mod copy_id;
 mod impact;
 pub(crate) mod mounts;
 pub mod node_copy;
 pub(crate) mod placement;
-mod reclaim;
 pub(crate) mod reconcile;
+mod restore;
 mod unavailable;
 pub(crate) mod unrecorded;
 
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
+use shoal_proto::v1::NodeState;
 
-pub use admin::{VolumeError, adopt, remove, reset};
+pub use admin::{Busy, VolumeError, adopt, remove, reset};
 pub use impact::{DataAtRisk, check_drain, check_removal, node_impact};
-pub use reclaim::{ReclaimError, awaits_host, mark_restored, reclaim};
+pub use restore::{awaits_host, mark_restored};
 
-use crate::store::{Store, Task};
+use crate::store::{Node, Store};
+pub use crate::store::{copy_id, describe_volume as describe};
 
 /// Maximum number of nodes that a message lists.
 const MAX_LISTED_NODES: usize = 5;
-
-/// Returns "volume NAME" or "path PATH".
-#[must_use]
-pub fn describe(name: &str) -> String {
-    format!("{} {name}", if name.starts_with('/') { "path" } else { "volume" })
-}
 
 /// Joins the names of the first few nodes.
 fn node_names(store: &Store, nodes: impl IntoIterator<Item = NodeId>) -> String {
@@ -45,14 +40,7 @@ fn node_names(store: &Store, nodes: impl IntoIterator<Item = NodeId>) -> String 
     format!("{}{}", listed.join(", "), names.next().map_or("", |_| " and others"))
 }
 
-/// Returns the predecessor whose storage `task` cannot reuse because it runs on `target`.
-pub(crate) fn previous_task_elsewhere<'a>(
-    store: &'a Store,
-    task: &Task,
-    target: NodeId,
-) -> Option<&'a Arc<Task>> {
-    let earlier = task.predecessors.iter().filter_map(|earlier| store.task(earlier.task));
-    let mut earlier = earlier.filter(|earlier| earlier.had_container());
-    let first = earlier.clone().next()?;
-    earlier.all(|earlier| earlier.node != Some(target)).then_some(first)
+/// Returns the node with the ID `id`, if it is ready.
+pub(crate) fn ready_node<'a>(store: &'a Store, id: &str) -> Option<&'a Arc<Node>> {
+    store.node(id.parse().ok()?).filter(|node| node.status.state() == NodeState::Ready)
 }

@@ -14,62 +14,21 @@ pub mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    NodeState, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
-    VolumeOperationStatus, VolumePhase, VolumeState,
+    ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind, VolumeOperationStatus,
+    VolumePhase,
 };
 use shoal_proto::{NodeId, VolumeId};
 
-pub use error::{Busy, OperationError};
+pub use error::OperationError;
 pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
 
 use crate::clock_random::Context;
-use crate::dispatch::status_validation::{MAX_TEXT_LEN, truncate};
-use crate::store::{Changes, Node, Store, Volume};
-
-/// How long the record of a volume that was never filled is kept, so that clients can read the error.
-const RESULT_RETENTION: Duration = Duration::from_secs(30);
-
-impl Volume {
-    /// Returns the operation that is in progress on the volume, if any.
-    #[must_use]
-    pub fn running_operation(&self) -> Option<&VolumeOperation> {
-        self.operation.as_ref().filter(|operation| operation.is_running())
-    }
-
-    /// Returns the operation that keeps tasks off the volume, if any. A volume without data is held
-    /// from the start, so that no task initializes it while it is being filled.
-    #[must_use]
-    pub fn held_by(&self) -> Option<&VolumeOperation> {
-        self.running_operation()
-            .filter(|operation| operation.holds_volume() || self.state != VolumeState::Ready)
-    }
-
-    /// Returns the time until which an otherwise unused record must not be deleted.
-    pub(crate) fn result_kept_until(&self, now: SystemTime) -> Option<SystemTime> {
-        let has_failed = self.operation.as_ref()?.phase() == VolumePhase::Failed;
-        let until = system_time(&self.meta.updated_at) + RESULT_RETENTION;
-        (has_failed && self.is_unwritten() && until > now).then_some(until)
-    }
-
-    /// Returns the record without an operation, for a change that must not overlap with one. The
-    /// operator may give up a committed copy that its node cannot put in place.
-    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
-        let is_stuck = |operation: &VolumeOperation| {
-            operation.phase() == VolumePhase::Committed
-                && (!operation.error.is_empty()
-                    || ready_node(store, &operation.target_node_id).is_none())
-        };
-        match self.running_operation().filter(|operation| !is_stuck(operation)) {
-            Some(running) => Err(Busy { name: self.name.clone(), kind: running.kind() }),
-            None => Ok(Self { operation: None, ..self.clone() }),
-        }
-    }
-}
+use crate::store::{Changes, Store, Volume};
+use crate::text::{MAX_TEXT_LEN, truncate};
+use crate::volume::ready_node;
 
 /// Creates an operation for [`start`], in which `target` does the work.
 pub fn new(
@@ -221,10 +180,6 @@ fn by_operation<'a>(volumes: impl Iterator<Item = &'a Arc<Volume>>) -> Vec<Group
 fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
     let has_id = |volume: &&Arc<Volume>| volume.operation.as_ref().is_some_and(|one| one.id == id);
     by_operation(store.volumes().filter(has_id)).pop().ok_or(OperationError::Unknown)
-}
-
-fn ready_node<'a>(store: &'a Store, id: &str) -> Option<&'a Arc<Node>> {
-    store.node(id.parse().ok()?).filter(|node| node.status.state() == NodeState::Ready)
 }
 
 fn node_name(store: &Store, id: &str) -> String {

@@ -64,7 +64,7 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
         let own = container.networks.iter().filter(|held| held.network == network.id);
         own.map(|held| Allocation {
             address: held.address.addr(),
-            holder: network::describe_container(store, container),
+            holder: store.describe_container(container),
             id: container.id.to_string(),
             name: container.name(),
         })

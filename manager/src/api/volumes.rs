@@ -1,7 +1,8 @@
 //! Control API handlers for volume records.
 
 use shoal_core::lookup;
-use shoal_core::volume::{self, ReclaimError, VolumeError};
+use shoal_core::node::{self, ReclaimError};
+use shoal_core::volume::{self, VolumeError};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::{
     AdoptVolumeRequest, ClusterVolume, ErrorReason, NodeState, ReclaimNodeRequest,
@@ -63,7 +64,7 @@ impl Api {
         .await;
         let reclaimed = self.change(|store, context, changes| {
             let node = lookup::node(store, &request.node).map_err(not_found)?;
-            volume::reclaim(store, node, &request.former, context, changes).map_err(|error| {
+            node::reclaim(store, node, &request.former, context, changes).map_err(|error| {
                 match error {
                     ReclaimError::NotFound(_) => Status::not_found(error.to_string()),
                     _ => Status::failed_precondition(error.to_string()),

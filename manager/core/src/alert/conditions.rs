@@ -17,11 +17,11 @@ use shoal_proto::{AlertId, Feature, Timestamp};
 
 use super::cause::Cause;
 use super::{ProblemKey, key};
-use crate::dispatch::status_validation::truncate;
 use crate::network_path;
 use crate::orchestrator::diagnosis::diagnose;
 use crate::settings::Settings;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store, Volume};
+use crate::text::truncate;
 use crate::upgrade::cluster_protocol;
 use crate::volume_operation::backup::has_policy;
 

@@ -9,7 +9,6 @@ use shoal_proto::v1::NetworkAttachmentSpec;
 
 use super::error::{AddressConflict, AllocationError};
 use super::pool::{self, Pool};
-use crate::network;
 use crate::store::{Key, Network, Store};
 
 /// Returns the first free address at or after `cursor`, wrapping around, and advances the cursor
@@ -132,7 +131,7 @@ pub(super) fn validate_static(
 /// Describes the holder of an address, by name if possible.
 fn describe_holder(view: &Store, holder: Key) -> String {
     match holder {
-        Key::Container(id) => view.container(id).map(|one| network::describe_container(view, one)),
+        Key::Container(id) => view.container(id).map(|one| view.describe_container(one)),
         Key::Task(id) => {
             view.task(id).map(|task| format!("task {}.{}", task.service_name, task.slot))
         }

@@ -14,14 +14,6 @@ use crate::name::is_name;
 use crate::store::{Changes, Meta, Object, Service, Stack, Store};
 use crate::volume::mounts;
 
-impl Stack {
-    /// Returns whether the stack exists only because objects are labeled with its name.
-    #[must_use]
-    pub fn is_implicit(&self) -> bool {
-        self.revision == 0
-    }
-}
-
 /// Returns the stack that `object` should join, or that a service already belongs to.
 fn labeled_stack(store: &Store, object: &Object) -> Option<String> {
     let labels = match object {

@@ -15,10 +15,9 @@ use super::{
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
-use crate::network::recreate;
 use crate::store::{Changes, Meta, Network, Payload, Service, Stack, Store, Task, container_name};
 use crate::volume_operation::backup;
-use crate::{network, orchestrator, revision, secrets_configs};
+use crate::{network, network_change, orchestrator, payload_version, revision, secrets_configs};
 
 /// The result of a stack deployment. Services are listed by full name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -163,9 +162,9 @@ impl StackPass<'_, '_, '_> {
                         stack,
                     });
                 }
-                Some(network) if recreate::is_required(self.store, network, &spec) => {
+                Some(network) if network_change::needs_recreation(self.store, network, &spec) => {
                     let (name, users) =
-                        (spec.name.clone(), recreate::foreign_users(self.store, network));
+                        (spec.name.clone(), network_change::foreign_users(self.store, network));
                     if !users.is_empty() {
                         return Err(DeployError::NetworkInUse { name, users });
                     }
@@ -275,7 +274,7 @@ impl StackPass<'_, '_, '_> {
             checked => checked?,
         }
         let stack = Some(self.stack);
-        Ok(secrets_configs::add_version(store, spec, data, stack, self.context, self.changes))
+        Ok(payload_version::add(store, spec, data, stack, self.context, self.changes))
     }
 
     fn services(

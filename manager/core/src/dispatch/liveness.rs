@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use shoal_proto::NodeId;
 
+use crate::clock_random::Instant;
+
 /// Maximum expected gap between liveness checks. A longer gap means that the leader stalled or was
 /// waiting for a commit.
 const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
-
-/// Monotonic time since an origin chosen by the caller.
-pub type Instant = Duration;
 
 /// Generation number that distinguishes a node's sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::dispatch::liveness::Instant;
+use crate::clock_random::Instant;
 
 /// Burst capacity of an idle client.
 const BURST: Duration = Duration::from_secs(5);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use shoal_proto::v1;
 use shoal_proto::{NodeId, TaskId};
 
+use crate::clock_random::Instant;
 use crate::dispatch::assignment::Assignments;
 use crate::dispatch::catalog::Catalog;
-use crate::dispatch::liveness::Instant;
 use crate::store::Store;
 
 pub use acked_versions::AckedVersions;

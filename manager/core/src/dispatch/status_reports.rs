@@ -10,11 +10,11 @@ use prost::Message;
 use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
 use shoal_proto::{NodeId, TaskId};
 
-use crate::dispatch::liveness::Instant;
+use crate::clock_random::Instant;
 use crate::dispatch::rate_limit::{Limiter, log_write_cost};
-use crate::dispatch::status_validation::{self, ObservedError, is_update};
+use crate::dispatch::status_validation::{self, ObservedError};
 use crate::node;
-use crate::store::{Change, Observation, Store};
+use crate::store::{Change, Observation, Store, is_update};
 
 /// Maximum number of changes per Raft entry. `MAX_BATCH_BYTES` limits their size, though the last
 /// change may exceed it. Larger entries would delay later writes.

@@ -3,45 +3,15 @@
 
 use std::time::SystemTime;
 
-use prost::Message;
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Health, NodeDescription, PortSpec, TaskState, TaskStatus};
+use shoal_proto::v1::{Health, PortSpec, TaskState, TaskStatus};
 
+pub use crate::node::{ObservedError, check_description, check_name};
 use crate::store::Task;
+use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
-/// Maximum number of ports that a node reserves for its agent.
-const MAX_AGENT_PORTS: usize = 16;
-/// Maximum length of a status message in bytes.
-pub(crate) const MAX_TEXT_LEN: usize = 4096;
-/// Maximum length of a name or address in bytes.
-pub(crate) const MAX_NAME_LEN: usize = 253;
 /// Maximum number of anonymous volume names stored per task.
 const MAX_ANONYMOUS_VOLUMES: usize = 16;
-/// Maximum encoded size of a node description in bytes. Enough for about ten thousand volumes.
-const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
-
-/// An invalid report from a node.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ObservedError {
-    /// The node would keep too many ports from services.
-    #[error("a node may reserve at most {MAX_AGENT_PORTS} single ports for its agent")]
-    AgentPorts,
-    /// The node description exceeds the size limit.
-    #[error(
-        "the node description, including its volume list, is {size} bytes and exceeds the limit \
-         of {MAX_DESCRIPTION_BYTES}; remove unneeded volumes or labels"
-    )]
-    TooLarge {
-        /// Encoded size in bytes.
-        size: usize,
-    },
-    /// A name or address is too long or contains control characters.
-    #[error("{what} of a node must be printable and at most {MAX_NAME_LEN} bytes long")]
-    Name {
-        /// Description of the invalid field.
-        what: &'static str,
-    },
-}
 
 /// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
 /// timestamps are clamped to the manager's clock, so that a node's clock cannot delay timers.
@@ -77,53 +47,6 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     })
 }
 
-/// Returns whether a report should replace the stored status. States only increase, and terminal
-/// states are final.
-#[must_use]
-pub fn is_update(known: &TaskStatus, reported: &TaskStatus) -> bool {
-    reported.state() >= known.state() && !known.state().is_terminal() && reported != known
-}
-
-/// Validates a node description.
-///
-/// # Errors
-///
-/// Returns an error if it is too large or a displayed field contains control characters.
-pub fn check_description(description: &NodeDescription) -> Result<(), ObservedError> {
-    check_name("the agent version", &description.agent_version)?;
-    check_name("the kernel version", &description.kernel_version)?;
-    check_name("the operating system", &description.operating_system)?;
-    if description.agent_ports.len() > MAX_AGENT_PORTS
-        || description.agent_ports.iter().any(|port| port.extra_ports != 0)
-    {
-        return Err(ObservedError::AgentPorts);
-    }
-    description.agent_ports.iter().try_for_each(|port| check_name("a port's name", &port.name))?;
-    match description.encoded_len() {
-        size if size > MAX_DESCRIPTION_BYTES => Err(ObservedError::TooLarge { size }),
-        _ => Ok(()),
-    }
-}
-
-/// Validates a node's name or address. Empty values are allowed.
-///
-/// # Errors
-///
-/// Returns an error if the value is too long or contains control characters.
-pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
-    match name.len() > MAX_NAME_LEN || name.contains(char::is_control) {
-        true => Err(ObservedError::Name { what }),
-        false => Ok(()),
-    }
-}
-
-/// Returns at most `max_len` bytes of `text`. Copies the string, because truncating in place would
-/// keep its capacity.
-pub(crate) fn truncate(text: &str, max_len: usize) -> String {
-    let end = (0..=max_len.min(text.len())).rfind(|end| text.is_char_boundary(*end));
-    text[..end.unwrap_or(0)].to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -147,20 +70,6 @@ mod tests {
         let mut status = TaskStatus { since, ..TaskStatus::default() };
         status.set_state(TaskState::Running);
         status
-    }
-
-    #[test]
-    fn rejects_terminal_escapes_in_version() {
-        let agent_version = "\u{1b}[2J".to_owned();
-        assert!(
-            check_description(&NodeDescription { agent_version, ..Default::default() }).is_err()
-        );
-    }
-
-    #[test]
-    fn truncation_releases_capacity() {
-        let text = truncate(&"ä".repeat(1000), 5);
-        assert_eq!((text.as_str(), text.capacity()), ("ää", 4));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use shoal_proto::NodeId;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::MountType;
 
-use crate::dispatch::liveness::Instant;
+use crate::clock_random::Instant;
 use crate::store::Store;
 
 /// Maximum number of sources returned for one request.

@@ -7,7 +7,7 @@ use shoal_proto::spec::image_name;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, RegistryAuth};
 
 use crate::clock_random::Context;
-use crate::secrets_configs;
+use crate::payload_version;
 use crate::store::{Changes, Service, Store};
 
 /// Maximum size of encoded credentials in bytes. Some identity tokens are several kilobytes long.
@@ -43,8 +43,7 @@ pub fn set_for_service(
     }
     let mut spec = PayloadSpec { name: id.to_string(), ..PayloadSpec::default() };
     spec.set_kind(PayloadKind::ServiceLogin);
-    let registry_auth =
-        Some(secrets_configs::add_version(store, spec, &data, None, context, changes));
+    let registry_auth = Some(payload_version::add(store, spec, &data, None, context, changes));
     match (changes.service_mut(service), old) {
         (Some(next), _) => next.registry_auth = registry_auth,
         (None, Some(old)) => changes.update(context, Service { registry_auth, ..(**old).clone() }),
@@ -59,7 +58,7 @@ mod tests {
 
     use super::*;
     use crate::deploy::create_service;
-    use crate::secrets_configs::PayloadError;
+    use crate::secrets_configs::{self, PayloadError};
     use crate::testing::{Agent, Cluster, node, placed, service_spec, task};
 
     fn login(password: &str) -> RegistryAuth {
@@ -83,7 +82,7 @@ mod tests {
         cluster.commit(|store, context, changes| {
             set_for_service(store, "web", Some(&login), context, changes);
         });
-        cluster.commit(|store, _, changes| secrets_configs::collect(store, changes));
+        cluster.commit(|store, _, changes| payload_version::collect(store, changes));
     }
 
     #[test]
@@ -118,7 +117,7 @@ mod tests {
         cluster.report(task(1, &web, 1).id, TaskState::Failed);
         assert_eq!(passwords(&cluster, 1), [""; 0]);
         cluster.delete(crate::store::Key::Service(web.id));
-        cluster.commit(|store, _, changes| secrets_configs::collect(store, changes));
+        cluster.commit(|store, _, changes| payload_version::collect(store, changes));
         assert_eq!(cluster.store.payloads().count(), 0);
     }
 

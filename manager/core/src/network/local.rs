@@ -11,7 +11,7 @@ use shoal_proto::{NetworkId, NodeId};
 
 use super::{FieldError, NetworkError, check_new, create_all};
 use crate::clock_random::Context;
-use crate::standalone_container::detach_containers;
+use crate::network_change::detach_containers;
 use crate::store::{Changes, Network, Object, Store};
 
 pub(super) const MAX_PER_NODE: usize = 256;

@@ -10,21 +10,17 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, Timestamp};
 
+use super::{ObservedError, check_description};
 use crate::clock_random::Context;
-use crate::dispatch::status_validation::{
-    MAX_NAME_LEN, MAX_TEXT_LEN, ObservedError, check_description, truncate,
-};
 use crate::network_path::MAX_PROBED_PEERS;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Observation, Store};
+use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Heartbeat timeout of a node that has announced a restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node must stay ready for its down count to be reset.
 const FLAP_RESET_PERIOD: Duration = Duration::from_secs(600);
-/// How long a node gets no new tasks after going down twice. Doubles each further time.
-const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
-const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of port conflicts stored per node.
 const MAX_PORT_CONFLICTS: usize = 256;
 /// Maximum number of host addresses stored per node and address family.
@@ -191,20 +187,6 @@ pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     node
 }
 
-/// Returns the time until which a flapping node gets no new tasks, or `None` if it is not in
-/// backoff.
-#[must_use]
-pub fn flapping_until(node: &Node, now: SystemTime) -> Option<SystemTime> {
-    if node.status.state() != NodeState::Ready || node.status.recent_down_count < 2 {
-        return None;
-    }
-    let back = system_time(node.status.changed_at.as_ref()?);
-    let doublings = (node.status.recent_down_count - 2).min(16);
-    let until = back + (INITIAL_FLAP_BACKOFF * 2u32.pow(doublings)).min(MAX_FLAP_BACKOFF);
-    // Ignore future timestamps from a wrong clock, which would extend the backoff.
-    (back <= now && until > now).then_some(until)
-}
-
 fn since(at: &Timestamp, now: SystemTime) -> Duration {
     now.duration_since(system_time(at)).unwrap_or_default()
 }
@@ -212,6 +194,7 @@ fn since(at: &Timestamp, now: SystemTime) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::flapping_until;
     use crate::testing::node;
 
     fn at(seconds: u64) -> SystemTime {

@@ -8,7 +8,7 @@ use shoal_proto::v1::TaskState;
 
 use super::stopped;
 use crate::clock_random::Context;
-use crate::network::recreate;
+use crate::network_change;
 use crate::store::{Changes, Key, Network, Stack, Store, Task};
 
 /// Records the next step for each of the stack's networks that must be recreated.
@@ -20,7 +20,7 @@ pub(super) fn reconcile(
 ) {
     let (mut networks, mut services) = (BTreeSet::new(), BTreeSet::new());
     for network in store.stack_networks(stack.id) {
-        let Some(spec) = recreate::pending_spec(store, network) else { continue };
+        let Some(spec) = network_change::pending_spec(store, network) else { continue };
         let own: Vec<Key> = store.address_holders(network.id).collect();
         if !own.is_empty() {
             networks.insert(network.id);

@@ -10,8 +10,7 @@ use shoal_proto::v1::{NodeAvailability, NodeState, PlacementStrategy, TaskState}
 
 use super::leader_state::LeaderState;
 use crate::clock_random::Context;
-use crate::node::flapping_until;
-use crate::placement::{PlacementRules, Subject};
+use crate::placement::{PlacementRules, Subject, flapping_until};
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 

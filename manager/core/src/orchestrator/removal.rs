@@ -10,8 +10,8 @@ use super::fencing::Lost;
 use super::leader_state::LeaderState;
 use super::stop;
 use crate::clock_random::{Context, earliest};
+use crate::network_change::detach_containers;
 use crate::revision;
-use crate::standalone_container::detach_containers;
 use crate::store::{Changes, Key, Network, Object, Payload, Service, Stack, Store};
 
 /// Maximum bytes of payloads rewritten per pass. A Raft entry is limited to 16 MiB and also holds

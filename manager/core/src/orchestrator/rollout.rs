@@ -17,7 +17,7 @@ use shoal_proto::v1::{RestartCondition, TaskState, UpdateState};
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, clean_exit_message, decide, is_done};
 use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{dependency, global, job, new_ports, replicated};
-use crate::network::recreate;
+use crate::network_change;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
 pub use super::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
@@ -81,7 +81,7 @@ pub fn evaluate(
     if service.spec.schedule.is_some() {
         return (RolloutOutcome::Converged, None);
     }
-    if let Some(network) = recreate::pending_for(store, service) {
+    if let Some(network) = network_change::pending_for(store, service) {
         let reason = format!("{name}: network {} is being recreated", network.spec.name);
         return (RolloutOutcome::InProgress(vec![reason]), None);
     }

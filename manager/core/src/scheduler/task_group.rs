@@ -14,8 +14,7 @@ use super::colocation::{self, ColocatedService};
 use super::filter::{self, Rejection};
 use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{self, Groups, Tree};
-use crate::node::flapping_until;
-use crate::placement::{PlacementRules, Subject};
+use crate::placement::{PlacementRules, Subject, flapping_until};
 use crate::store::{Node, Slot, Store, Task};
 use crate::volume::placement::Requirement;
 

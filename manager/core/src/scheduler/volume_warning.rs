@@ -3,12 +3,12 @@
 use shoal_proto::v1::MountType;
 
 use crate::store::{Node, Store, Task};
-use crate::volume::{mounts, previous_task_elsewhere};
+use crate::volume::mounts;
 
 /// Returns a warning if `task` starts with empty volumes on `target` because its data is on another
 /// node.
 pub(super) fn for_placement(store: &Store, task: &Task, target: &Node) -> Option<String> {
-    let previous = previous_task_elsewhere(store, task, target.id)?;
+    let previous = store.previous_task_elsewhere(task, target.id)?;
     let (service, node) = (store.service(task.service)?, store.node(previous.node?)?);
     let empty: Vec<String> = mounts::of_task(&task.spec)
         .filter(|mount| mount.disposable && mount.r#type() == MountType::Volume)

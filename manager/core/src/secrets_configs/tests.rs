@@ -7,10 +7,11 @@ use shoal_proto::v1::{
 };
 
 use super::{
-    MAX_CONFIG_BYTES, MAX_SECRET_BYTES, PayloadError, PayloadUpdate, check, collect, create,
-    remove, update, users,
+    MAX_CONFIG_BYTES, MAX_SECRET_BYTES, PayloadError, PayloadUpdate, check, create, remove, update,
+    users,
 };
 use crate::deploy::{create_service, roll_back_service, update_service};
+use crate::payload_version::collect;
 use crate::revision::MAX_REVISIONS;
 use crate::store::{Service, Store};
 use crate::testing::{Cluster, placed, service_spec, task};

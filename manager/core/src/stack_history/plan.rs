@@ -13,7 +13,7 @@ use super::{applied, diff, snapshot};
 use crate::allocator::Allocator;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
-use crate::network::recreate;
+use crate::network_change;
 use crate::orchestrator::{self, LeaderState};
 use crate::scheduler::Scheduler;
 use crate::store::{Changes, Conflict, Object, Service, Slot, Store, Task};
@@ -156,7 +156,7 @@ fn loses_namespace(after: &Store, task: &Task) -> bool {
 /// Compares a service's tasks before and after the simulation. Returns `None` if all is in order.
 fn task_plan(before: &Store, after: &Store, service: &Service) -> Option<TaskPlan> {
     let (old, new) = (live_tasks(before, service.id), live_tasks(after, service.id));
-    let loses_network = recreate::pending_for(after, service).is_some();
+    let loses_network = network_change::pending_for(after, service).is_some();
     let mut plan = TaskPlan::default();
     for (slot, task) in &old {
         match new.get(slot) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use shoal_proto::v1::{PayloadKind, StackNetwork, StackPayload, StackService, StackSpec};
 
 use super::diff;
-use crate::network::recreate;
+use crate::network_change;
 use crate::revision::set_replicas;
 use crate::secrets_configs::references_mut;
 use crate::store::Store;
@@ -40,7 +40,7 @@ pub(super) fn take(store: &Store, name: &str) -> StackSpec {
     payloads.dedup_by_key(|payload| payload.id);
     let networks = networks.into_iter().map(|(name, network)| StackNetwork {
         key: name.clone(),
-        spec: Some(recreate::pending_spec(store, network).unwrap_or(&network.spec).clone()),
+        spec: Some(network_change::pending_spec(store, network).unwrap_or(&network.spec).clone()),
         external: network.stack != Some(stack.id),
     });
     let payloads = payloads.into_iter().map(|payload| StackPayload {

@@ -14,15 +14,15 @@ use imbl::Vector;
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
-    Author, ClusterState, HistoryAttribute, HistoryEntry, RemovedImage, TaskState, UpdateState,
+    Author, ClusterState, HistoryAttribute, HistoryEntry, PayloadKind, RemovedImage, TaskState,
+    UpdateState,
 };
 
 use super::change::Event;
 use super::kind::Object;
-use super::object::{Network, Node, Payload, Service, Stack, Task};
+use super::object::{Network, Node, Payload, Service, Stack, Task, is_implicit};
 use super::{ServiceMode, Store, Token};
-use crate::dispatch::status_validation::truncate;
-use crate::secrets_configs;
+use crate::text::truncate;
 
 /// Retention period for events.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -233,7 +233,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             (Some(Object::Token(old)), Object::Token(new)) if old.sessions != new.sessions => None,
             (Some(_), Object::Token(new)) => Some(token("update", new)),
             (None, Object::Network(new)) if new.node().is_none() => Some(network("create", new)),
-            (None, Object::Payload(new)) if secrets_configs::emits_events(new.kind()) => {
+            (None, Object::Payload(new)) if emits_events(new.kind()) => {
                 let action = if new.number == 1 { "create" } else { "update" };
                 Some(payload_entry(action, new).with("version", new.number))
             }
@@ -249,7 +249,7 @@ fn describe_event(store: &Store, event: &Event) -> Option<EntryBuilder> {
             Object::Token(old) => Some(token("remove", old)),
             Object::Network(old) if old.node().is_none() => Some(network("remove", old)),
             // Garbage collection of an old version is not reported.
-            Object::Payload(old) if secrets_configs::emits_events(old.kind()) => store
+            Object::Payload(old) if emits_events(old.kind()) => store
                 .newest_payload(old.kind(), &old.spec.name)
                 .is_none()
                 .then(|| payload_entry("remove", old)),
@@ -418,6 +418,12 @@ fn token(action: &str, token: &Token) -> EntryBuilder {
 
 fn payload_entry(action: &str, payload: &Payload) -> EntryBuilder {
     EntryBuilder::new(&payload.kind().to_string(), action, payload.id, &payload.spec.name)
+}
+
+/// Returns whether changes to this kind are recorded as events. Manifests are covered by the events
+/// of their tags.
+fn emits_events(kind: PayloadKind) -> bool {
+    !is_implicit(kind) && kind != PayloadKind::Manifest
 }
 
 #[cfg(test)]

@@ -431,6 +431,12 @@ impl Stack {
                     && declared.spec.as_ref().is_some_and(|spec| spec.name == network.spec.name)
             })
     }
+
+    /// Returns whether the stack exists only because objects are labeled with its name.
+    #[must_use]
+    pub fn is_implicit(&self) -> bool {
+        self.revision == 0
+    }
 }
 
 /// A co-located task whose namespaces or volumes another task shares.
@@ -673,4 +679,9 @@ pub struct Cluster {
     pub meta: Meta,
     /// The cluster ID, root CA, secrets and settings.
     pub state: ClusterState,
+}
+
+/// Returns whether payloads of this kind are created implicitly and deleted with their last user.
+pub(crate) fn is_implicit(kind: PayloadKind) -> bool {
+    matches!(kind, PayloadKind::Files | PayloadKind::ServiceLogin)
 }

@@ -12,9 +12,9 @@ use shoal_proto::v1::{PortSpec, PublishMode, StackReservations, TaskState};
 use shoal_proto::{Feature, ServiceId, StackId};
 
 use super::{
-    Claim, Conflict, Event, Key, Object, Revision, Service, Stack, Store, Task, hosts_overlap,
+    Claim, Conflict, Event, Key, Object, Revision, Service, Stack, Store, Task, cluster_protocol,
+    hosts_overlap,
 };
-use crate::upgrade::cluster_protocol;
 
 /// The range from which nodes pick host-mode ports by default.
 const NODE_PORT_RANGE: RangeInclusive<u32> = 32_768..=60_999;

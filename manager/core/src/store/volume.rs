@@ -1,18 +1,23 @@
 //! The record of a named local volume or a writable host path. See [`crate::volume`].
 
 use std::fmt;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use shoal_proto::v1::{self, StaleCopy, VolumeReplicas, VolumeState, VolumeUser};
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{
+    self, StaleCopy, VolumeOperation, VolumePhase, VolumeReplicas, VolumeState, VolumeUser,
+};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::convert::ConvertError;
+use super::copy_id;
 use super::object::{Meta, Node, Slot};
 use crate::clock_random::Context;
-use crate::volume::copy_id;
 
 /// Number of former users that a record remembers.
 const MAX_FORMER_USERS: usize = 32;
+/// How long the record of a volume that was never filled is kept, so that clients can read the error.
+const RESULT_RETENTION: Duration = Duration::from_secs(30);
 
 /// Records which copy of a volume or host path is current. It references no other object, so it
 /// outlives its services and its node.
@@ -47,7 +52,7 @@ pub struct Volume {
     /// Results of the volume's backups.
     pub backup: v1::BackupStatus,
     /// The running or most recent operation. See [`crate::volume_operation`].
-    pub operation: Option<v1::VolumeOperation>,
+    pub operation: Option<VolumeOperation>,
 }
 
 impl Volume {
@@ -187,11 +192,32 @@ impl Volume {
             None => self.id.to_string(),
         }
     }
+
+    /// Returns the operation that is in progress on the volume, if any.
+    #[must_use]
+    pub fn running_operation(&self) -> Option<&VolumeOperation> {
+        self.operation.as_ref().filter(|operation| operation.is_running())
+    }
+
+    /// Returns the operation that keeps tasks off the volume, if any. A volume without data is held
+    /// from the start, so that no task initializes it while it is being filled.
+    #[must_use]
+    pub fn held_by(&self) -> Option<&VolumeOperation> {
+        self.running_operation()
+            .filter(|operation| operation.holds_volume() || self.state != VolumeState::Ready)
+    }
+
+    /// Returns the time until which an otherwise unused record must not be deleted.
+    pub(crate) fn result_kept_until(&self, now: SystemTime) -> Option<SystemTime> {
+        let has_failed = self.operation.as_ref()?.phase() == VolumePhase::Failed;
+        let until = system_time(&self.meta.updated_at) + RESULT_RETENTION;
+        (has_failed && self.is_unwritten() && until > now).then_some(until)
+    }
 }
 
 impl fmt::Display for Volume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::volume::describe(&self.name))
+        f.write_str(&describe_volume(&self.name))
     }
 }
 
@@ -239,4 +265,10 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             operation: volume.operation,
         })
     }
+}
+
+/// Returns "volume NAME" or "path PATH".
+#[must_use]
+pub fn describe_volume(name: &str) -> String {
+    format!("{} {name}", if name.starts_with('/') { "path" } else { "volume" })
 }

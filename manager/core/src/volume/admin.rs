@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{NodeState, VolumeState};
+use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind, VolumePhase, VolumeState};
 
-use super::{copy_id, describe};
+use super::{copy_id, describe, ready_node};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Object, Store, Volume};
@@ -17,7 +17,7 @@ pub enum VolumeError {
     Lookup(#[from] LookupError),
     /// An operation is running on the volume.
     #[error(transparent)]
-    Busy(#[from] crate::volume_operation::Busy),
+    Busy(#[from] Busy),
     /// The node has nothing to adopt.
     #[error("node {node} has no volume {name}; list the copies with \"ctl volume ls --all-nodes\"")]
     NoCopy {
@@ -44,6 +44,30 @@ pub enum VolumeError {
         /// The services.
         services: Vec<String>,
     },
+}
+
+/// Another operation is running on the volume.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the {kind} of volume {name} is in progress; wait, or run \"ctl volume cancel {name}\"")]
+pub struct Busy {
+    name: String,
+    kind: VolumeOperationKind,
+}
+
+impl Volume {
+    /// Returns the record without an operation, for a change that must not overlap with one. The
+    /// operator may give up a committed copy that its node cannot put in place.
+    pub(crate) fn idle(&self, store: &Store) -> Result<Self, Busy> {
+        let is_stuck = |operation: &VolumeOperation| {
+            operation.phase() == VolumePhase::Committed
+                && (!operation.error.is_empty()
+                    || ready_node(store, &operation.target_node_id).is_none())
+        };
+        match self.running_operation().filter(|operation| !is_stuck(operation)) {
+            Some(running) => Err(Busy { name: self.name.clone(), kind: running.kind() }),
+            None => Ok(Self { operation: None, ..self.clone() }),
+        }
+    }
 }
 
 /// Finds a record, or creates one for data that so far only nodes know about.

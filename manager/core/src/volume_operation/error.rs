@@ -3,6 +3,7 @@
 use shoal_proto::v1::VolumeOperationKind;
 
 use crate::lookup::LookupError;
+use crate::volume::Busy;
 
 /// The reason why a volume operation is refused or abandoned.
 #[derive(Debug, thiserror::Error)]
@@ -78,12 +79,4 @@ pub enum OperationError {
     Unsuitable { service: String, node: String, reason: String },
     #[error("no other node is available for volume {0}")]
     NoTarget(String),
-}
-
-/// Another operation is running on the volume.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the {kind} of volume {name} is in progress; wait, or run \"ctl volume cancel {name}\"")]
-pub struct Busy {
-    pub(super) name: String,
-    pub(super) kind: VolumeOperationKind,
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use shoal_proto::v1::{
-    Mount, MountType, MoveVolumeRequest, NodeAvailability, Resources, TaskSpec, TaskState,
-    VolumeCopy,
+    Mount, MountType, MoveVolumeRequest, NodeAvailability, NodeState, Resources, TaskSpec,
+    TaskState, VolumeCopy,
 };
 
 use super::*;
 use crate::control_loops::Control;
+use crate::store::Node;
 use crate::testing::{Cluster, GIB, node, service, task_spec_of};
 
 const SOURCE: u128 = 1;

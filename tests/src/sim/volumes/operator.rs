@@ -167,9 +167,8 @@ impl Simulation {
         let id = self.hosts[host].id;
         for former in self.hosts[host].former.clone() {
             let is_done = self.change(|store, context, changes| {
-                match volume::reclaim(store, store.node(id)?, &former.to_string(), context, changes)
-                {
-                    Ok(_) | Err(volume::ReclaimError::NotFound(_)) => Some(()),
+                match node::reclaim(store, store.node(id)?, &former.to_string(), context, changes) {
+                    Ok(_) | Err(node::ReclaimError::NotFound(_)) => Some(()),
                     Err(_) => None,
                 }
             });

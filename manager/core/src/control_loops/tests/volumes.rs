@@ -143,7 +143,7 @@ fn only_an_operator_gives_a_removed_nodes_data_to_another_node() {
         leader.edit_host(3, |new| (new.spec, new.description) = (old.spec, old.description));
         leader.assert_db_waits("is on node-1, which has left the cluster");
         let reclaimed = leader.request(|store, context, changes| {
-            volume::reclaim(store, host(store, 3), "", context, changes)
+            crate::node::reclaim(store, host(store, 3), "", context, changes)
         });
         assert_eq!(reclaimed.unwrap().volumes, [source]);
         assert_eq!(leader.hosts_of(["t_db.1"]), [3]);

@@ -5,7 +5,6 @@ use shoal_proto::v1::VolumeState;
 
 use super::EntryBuilder;
 use crate::store::{Event, Node, Object, Store, Task, Volume};
-use crate::volume::previous_task_elsewhere;
 
 /// Returns the volume events of one commit.
 pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
@@ -19,7 +18,7 @@ pub(super) fn describe(store: &Store, events: &[Event]) -> Vec<EntryBuilder> {
             Event::Put { old, new: Object::Task(new) } => {
                 let was_placed = matches!(old, Some(Object::Task(old)) if old.node.is_some());
                 if let Some(target) = new.node.filter(|_| !was_placed)
-                    && let Some(previous) = previous_task_elsewhere(store, new, target)
+                    && let Some(previous) = store.previous_task_elsewhere(new, target)
                     && let Some(node) = previous.node.and_then(|node| store.node(node))
                 {
                     entries.extend(left_behind(previous, node));

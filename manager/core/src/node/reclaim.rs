@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{NodeDescription, NodeSpec, NodeState, ReclaimNodeResponse, VolumeState};
+use shoal_proto::v1::{NodeSpec, NodeState, ReclaimNodeResponse, VolumeState};
 
+use super::{NodeError, remove_entry};
 use crate::clock_random::Context;
-use crate::node::{self, NodeError};
-use crate::store::{Changes, Node, Object, Observation, Store, Volume};
+use crate::store::{Changes, Node, Object, Store, Volume};
 
 /// Error returned when a node cannot take the place of a former node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -46,22 +46,6 @@ pub enum ReclaimError {
     Node(#[from] NodeError),
 }
 
-/// Marks the volume lists in a restored store as outdated. No volume is created until each node has
-/// reported again or has been removed, because it may have been created after the backup.
-pub fn mark_restored(store: &Store, changes: &mut Changes) {
-    for node in store.nodes() {
-        let description = NodeDescription { volumes_outdated: true, ..node.description.clone() };
-        changes.observe(node.id, Observation::Description(Box::new(description)));
-    }
-}
-
-/// Returns whether `node` is disconnected and may have volumes for a rejoining host to reclaim.
-#[must_use]
-pub fn awaits_host(store: &Store, node: &Node) -> bool {
-    let has_volumes = store.node_volumes(node.id).next().is_some();
-    node.description.volumes_outdated || (node.status.state() == NodeState::Down && has_volumes)
-}
-
 /// Makes `node` the successor of the node with the name or ID `former`, and removes that node. An
 /// empty `former` stands for the name with which the host joined.
 ///
@@ -85,7 +69,7 @@ pub fn reclaim(
         if old.status.state() != NodeState::Down && !old.description.volumes_outdated {
             return Err(ReclaimError::Running(spec.name));
         }
-        node::remove_entry(store, old, true, context, changes)?;
+        remove_entry(store, old, true, context, changes)?;
     }
     let mut new = node.clone();
     if store.node_by_name(&spec.name).is_none_or(|holder| holder.id == id) {

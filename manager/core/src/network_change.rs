@@ -1,18 +1,22 @@
-//! Decides when a stack's network must be recreated because its addresses change.
+//! Decides when a stack's network must be recreated because its addresses change, and what
+//! happens to the containers on a deleted network.
 //!
-//! A deployment leaves such a network unchanged, so it differs from the stack's declaration. While
-//! it does, the allocator assigns no addresses on it and the orchestrator releases those in use.
-//! The network keeps its ID, so service specs and their revisions stay valid.
+//! A deployment leaves a network that must be recreated unchanged, so it differs from the stack's
+//! declaration. While it does, the allocator assigns no addresses on it and the orchestrator releases
+//! those in use. The network keeps its ID, so service specs and their revisions stay valid.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use shoal_proto::NetworkId;
 use shoal_proto::v1::NetworkSpec;
 
-use crate::store::{Key, Network, Service, Store};
+use crate::clock_random::Context;
+use crate::store::{Attachment, Changes, Key, Network, Object, Service, Store};
 
 /// Returns whether applying `spec` would invalidate addresses on the network.
-pub(crate) fn is_required(store: &Store, network: &Network, spec: &NetworkSpec) -> bool {
+pub(crate) fn needs_recreation(store: &Store, network: &Network, spec: &NetworkSpec) -> bool {
     let differs = |current: Option<IpNet>, requested: &str| {
         !requested.is_empty() && current != requested.parse().ok().map(|net: IpNet| net.trunc())
     };
@@ -47,7 +51,7 @@ pub(crate) fn foreign_users(store: &Store, network: &Network) -> Vec<String> {
     let users = store.users(Key::Network(network.id)).filter_map(|user| {
         let service = match user {
             Key::Container(id) => {
-                return Some(super::describe_container(store, store.container(id)?));
+                return Some(store.describe_container(store.container(id)?));
             }
             Key::Service(id) => store.service(id)?,
             Key::Task(id) => store.service(store.task(id)?.service)?,
@@ -59,4 +63,22 @@ pub(crate) fn foreign_users(store: &Store, network: &Network) -> Vec<String> {
     users.sort();
     users.dedup();
     users
+}
+
+/// Detaches standalone containers from the networks being deleted.
+pub(crate) fn detach_containers(
+    store: &Store,
+    gone: &BTreeSet<NetworkId>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let is_gone = |held: &Attachment| gone.contains(&held.network);
+    for container in store.containers().filter(|one| one.networks.iter().any(is_gone)) {
+        let mut left = (**container).clone();
+        left.networks.retain(|held| !is_gone(held));
+        match left.networks.is_empty() {
+            true => changes.delete(&Object::Container(Arc::clone(container))),
+            false => changes.update(context, left),
+        }
+    }
 }

@@ -1,0 +1,41 @@
+//! Adds and collects the immutable versions of secrets, configs and other payloads.
+
+use std::sync::Arc;
+
+use shoal_proto::v1::PayloadSpec;
+use shoal_proto::{PayloadId, StackId};
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Key, Meta, Object, Payload, Store, is_implicit};
+
+/// Records the creation of the next version of the named payload.
+pub(crate) fn add(
+    store: &Store,
+    spec: PayloadSpec,
+    data: &[u8],
+    stack: Option<StackId>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> PayloadId {
+    let newest = store.newest_payload(spec.kind(), &spec.name);
+    let id = PayloadId::from_random(context.bits());
+    let payload = Payload {
+        id,
+        meta: Meta::default(),
+        number: newest.map_or(0, |newest| newest.number) + 1,
+        data: data.into(),
+        stack,
+        spec: Arc::new(spec),
+    };
+    changes.create(context, payload);
+    id
+}
+
+/// Records the removal of unreferenced old versions.
+pub(crate) fn collect(store: &Store, changes: &mut Changes) {
+    for payload in store.older_payloads(is_implicit) {
+        if store.users(Key::Payload(payload.id)).next().is_none() {
+            changes.delete(&Object::Payload(Arc::clone(payload)));
+        }
+    }
+}
