@@ -1,13 +1,27 @@
 #!/usr/bin/env python3
-"""Fails if a module imports from a higher layer. Test code is exempt."""
+"""Enforces the dependency rules of docs/internals/code-map.md.
 
+Fails if a module imports from a higher layer, if modules import each other in a cycle, or if a crate
+that is independent of the agent depends on a crate under agent/ that is not marked as shared. Test
+code is exempt from the first two rules.
+"""
+
+import graphlib
+import json
 import re
+import subprocess
 import sys
 from pathlib import Path
 
 # The modules of each directory, lowest layer first. A module may use its own layer and those
 # before it. Every module of these directories must be listed.
 LAYERS = {
+    "manager/core/src": "clock_random text store"
+    " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
+    " network_change network_path payload_version raft_membership"
+    " < volume allocator scheduler orchestrator volume_operation alert control_loops"
+    " < image secrets_configs network node standalone_container deploy stack_history view watch"
+    " < access dispatch",
     "agent/src": "host config < cluster < engine < distribution < session metrics < api < server < daemon",
     "agent/src/engine": "client_disconnect < node < container < task < standalone < helper"
     " < build backup volume_steps < ops",
@@ -16,8 +30,12 @@ LAYERS = {
     "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"
     " < conntrack_cleanup < proxy < engine",
 }
+# The crates in these directories may use only the shared crates under agent/.
+INDEPENDENT_OF_AGENT = ("manager", "compose", "proto")
 
 REPOSITORY = Path(__file__).resolve().parent.parent
+CODE_MAP = "docs/internals/code-map.md"
+SHARED_CRATE = re.compile(r"^\| `([^`]+)` \(shared\) \|", re.M)
 TEST_FILE = re.compile(r"(^|/)(\w*tests|testing|fuzz)(/|\.rs$)")
 IGNORED_CODE = re.compile(r"^ *//[^\n]*|^#\[cfg\(test\)\]\n[^\n]*\{\n.*?^\}", re.M | re.S)
 INNERMOST_GROUP = re.compile(r"((?:\w+::)+)\{([^{}]*)\}")
@@ -42,21 +60,31 @@ def imports(file, module):
         yield base + tuple(rest.split("::"))
 
 
-def reexports(file):
-    """Maps each name that `file` imports to the first segment of its path."""
-    statements = " ".join(re.findall(r"^(?:pub\S* )?use [^;]*;", file.read_text(), re.M))
-    return {name: top for top, name in re.findall(r"(\w+)(?:::(\w+))+", flatten(statements))}
+def reexports(file, scope):
+    """Maps each name that `file`, the module `scope`, imports to the first segment of its path.
+
+    The module of a glob import is mapped under `*`.
+    """
+    code = IGNORED_CODE.sub("", file.read_text())
+    statements = flatten(" ".join(re.findall(r"^(?:pub\S* )?use [^;]*;", code, re.M)))
+    statements = re.sub(rf"\b(self|{'::'.join(('crate', *scope))})::", "", statements)
+    paths = re.findall(r"(\w+)(?:::(\w+|\*))+(?: as (\w+))?|(\w+) as (\w+)", statements)
+    return {alias or name or renamed: top or module for top, name, alias, module, renamed in paths}
 
 
-def violations(directory, order):
-    """Yields a message for each upward import and each unlisted module in `directory`."""
+def module_violations(directory, order):
+    """Yields a message for each upward import, unlisted module and cycle in `directory`."""
     rank = {name: i for i, layer in enumerate(order.split("<")) for name in layer.split()}
     source_root = next(path for path in (directory, *directory.parents) if path.name == "src")
     scope = directory.relative_to(source_root).parts
     candidates = (directory.with_suffix(".rs"), directory / "lib.rs", directory / "main.rs")
     parent = next(file for file in candidates if file.exists())
-    defined_in = reexports(parent)
-    for file in directory.rglob("*.rs"):
+    defined_in = reexports(parent, scope)
+    if defined_in.get("*") in rank:
+        yield f"{parent.relative_to(REPOSITORY)}: a glob import hides layers; list the names"
+    # For each module, the modules of its own layer that it uses, each with one such import.
+    peers = {name: {} for name in rank}
+    for file in sorted(directory.rglob("*.rs")):
         name = str(file.relative_to(REPOSITORY))
         if file == parent or TEST_FILE.search(name):
             continue
@@ -66,12 +94,40 @@ def violations(directory, order):
             yield f"{name}: `{importer}` has no layer; add it to scripts/layers.py"
             continue
         for path in imports(file, module):
-            if len(path) > len(scope) and path[: len(scope)] == scope:
-                target = path[len(scope)]
-                if rank.get(target, rank.get(defined_in.get(target), 0)) > rank[importer]:
-                    yield f"{name}: upward import of {'::'.join(path)}"
+            if len(path) <= len(scope) or path[: len(scope)] != scope:
+                continue
+            target = path[len(scope)]
+            target = target if target in rank else defined_in.get(target)
+            if target not in rank or target == importer:
+                continue
+            if rank[target] > rank[importer]:
+                yield f"{name}: upward import of {'::'.join(path)}"
+            elif rank[target] == rank[importer]:
+                peers[importer][target] = f"{name} imports {'::'.join(path)}"
+    try:
+        graphlib.TopologicalSorter(peers).prepare()
+    except graphlib.CycleError as error:
+        cycle = error.args[1][::-1]
+        yield "import cycle: " + ", ".join(peers[a][b] for a, b in zip(cycle, cycle[1:]))
+
+
+def crate_violations():
+    """Yields a message for each forbidden dependency on a crate under agent/."""
+    shared = SHARED_CRATE.findall((REPOSITORY / CODE_MAP).read_text())
+    command = ["cargo", "metadata", "--format-version=1", "--no-deps", "--offline"]
+    for package in json.loads(subprocess.check_output(command, cwd=REPOSITORY))["packages"]:
+        crate = Path(package["manifest_path"]).parent.relative_to(REPOSITORY)
+        # A shared crate must not bring in the rest of the agent.
+        if crate.parts[0] not in INDEPENDENT_OF_AGENT and str(crate) not in shared:
+            continue
+        for path in filter(None, (one.get("path") for one in package["dependencies"])):
+            used = Path(path).relative_to(REPOSITORY)
+            if used.parts[0] == "agent" and str(used) not in shared:
+                yield f"{crate}: depends on {used}, which {CODE_MAP} does not mark as shared"
 
 
 if __name__ == "__main__":
-    found = {v for path, order in LAYERS.items() for v in violations(REPOSITORY / path, order)}
+    found = set(crate_violations())
+    for path, order in LAYERS.items():
+        found.update(module_violations(REPOSITORY / path, order))
     sys.exit("\n".join(sorted(found)) or None)
