@@ -276,13 +276,8 @@ impl Control {
         let placed = view.decided.len();
         view.stage(changes);
         let mut changes = Changes::default();
-        orchestrator::shut_down_replaced(
-            &view.store,
-            &view.decided[placed..],
-            context,
-            &mut changes,
-        );
-        view.stage(changes);
+        orchestrator::reconcile_placed(&view.store, &view.decided[placed..], context, &mut changes);
+        view.stage_partial(changes, |_| false);
         if std::mem::take(&mut self.has_old_payloads) {
             let mut changes = Changes::default();
             payload_version::collect(&view.store, &mut changes);

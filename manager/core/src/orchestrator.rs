@@ -15,6 +15,7 @@ mod long_running;
 mod network_recreation;
 mod new_ports;
 mod new_task;
+mod placed;
 mod reaper;
 mod rebalance;
 mod removal;
@@ -26,19 +27,19 @@ mod slots;
 mod update_budget;
 mod updater;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
+use shoal_proto::v1::{ServiceCounts, TaskState};
 
 pub use leader_state::LeaderState;
+pub(crate) use placed::reconcile_placed;
 pub use rebalance::rebalance;
 pub(crate) use restart::retry_now;
 
 use crate::clock_random::{Context, earliest};
 use crate::revision;
-use crate::store::{Change, Changes, Object, Service, ServiceMode, Stack, Store, Task};
+use crate::store::{Changes, Object, Service, ServiceMode, Stack, Store, Task};
 use fencing::Lost;
 
 /// Runs one reconciliation step for a service. Returns when to reconcile it again if no event
@@ -177,33 +178,6 @@ fn remove_task(
     match lost {
         Lost::Until(at) => Some(at),
         Lost::No | Lost::Gone => None,
-    }
-}
-
-/// Shuts down lost tasks whose replacements were just scheduled in `placed`. Doing so in the same
-/// commit ensures that a returning node stops them.
-pub(crate) fn shut_down_replaced(
-    store: &Store,
-    placed: &[Change],
-    context: &Context<'_>,
-    changes: &mut Changes,
-) {
-    let mut lost = store
-        .nodes()
-        .filter(|node| node.status.state() == NodeState::Down)
-        .flat_map(|node| store.node_tasks(node.id))
-        .filter(|task| task.is_live())
-        .peekable();
-    if lost.peek().is_none() {
-        return;
-    }
-    let placed = placed.iter().filter_map(|change| match change {
-        Change::Put { object: Object::Task(task), .. } if task.node.is_some() => Some(task),
-        _ => None,
-    });
-    let replaced: BTreeSet<_> = placed.map(|task| (task.service, task.slot)).collect();
-    for task in lost.filter(|task| replaced.contains(&(task.service, task.slot))) {
-        stop(task, TaskState::Shutdown, unreachable_reason, context, changes);
     }
 }
 

@@ -3,6 +3,7 @@
 mod colocation;
 mod conflicts;
 mod properties;
+mod returning_node;
 mod spread;
 mod volumes;
 

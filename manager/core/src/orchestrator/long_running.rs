@@ -69,7 +69,7 @@ pub(super) fn reconcile(
     }
     let plan = updater::plan(store, service, &slots, &wanted, leader_state, context, changes);
     // `None` means that the spec has just changed; the next pass reconciles it.
-    let Plan { mut budget, start_first, is_proven, is_updated, mut wake_at } = plan?;
+    let Plan { mut budget, is_proven, is_updated, mut wake_at } = plan?;
     wake_at = earliest(wake_at, fence_expiry);
     for tasks in resting.iter().filter_map(|slot| slots.get(slot)).filter(|_| is_updated) {
         supersede_storage(
@@ -87,7 +87,7 @@ pub(super) fn reconcile(
         unmet: unmet.as_deref(),
         fit: &EvictionRules::from_slots(&slots),
         leader_state,
-        start_first: start_first && !spec.fenced,
+        start_first: updater::may_overlap(service),
         is_proven,
         is_updated,
         now: context.now,
@@ -480,9 +480,7 @@ impl SlotPass<'_> {
             .find(|other| !self.is_over(other) && !self.may_overlap(own, other) && !waits(other));
         blocker.map(|other| match self.lost(other) {
             Lost::Until(_) => fencing::waiting_reason(self.pass.store, other),
-            Lost::No | Lost::Gone => {
-                format!("waiting for the old {}.{} to stop", other.service_name, other.slot)
-            }
+            Lost::No | Lost::Gone => slots::waiting_reason(other),
         })
     }
 

@@ -58,6 +58,11 @@ pub(super) fn obstructs(old: &Task, new: &Task) -> bool {
     old.id != new.id && needs_same_node && new.ports.iter().filter(is_fixed).any(is_held)
 }
 
+/// Returns the waiting message for a task that starts once `old` has stopped.
+pub(super) fn waiting_reason(old: &Task) -> String {
+    format!("waiting for the old {}.{} to stop", old.service_name, old.slot)
+}
+
 /// The reason why a task must leave its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Eviction {

@@ -51,8 +51,6 @@ pub(super) enum RollbackBlocked {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) budget: Budget,
-    /// Whether new tasks start before old tasks stop.
-    pub(super) start_first: bool,
     /// Whether a task of the current spec is running successfully.
     pub(super) is_proven: bool,
     /// Whether no update is in progress or paused.
@@ -70,7 +68,6 @@ struct UpdateRules {
     deadline: Duration,
     max_failure_ratio: f64,
     action: UpdateFailureAction,
-    start_first: bool,
 }
 
 impl UpdateRules {
@@ -91,7 +88,6 @@ impl UpdateRules {
             deadline: or(&config.progress_deadline, PROGRESS_DEADLINE),
             max_failure_ratio: config.max_failure_ratio,
             action: config.failure_action(),
-            start_first: config.order() == UpdateOrder::StartFirst,
         }
     }
 }
@@ -144,6 +140,21 @@ struct Updater<'a> {
     in_progress: bool,
 }
 
+fn is_rollback(service: &Service) -> bool {
+    matches!(service.update.state(), UpdateState::RollingBack | UpdateState::RollbackPaused)
+}
+
+/// Returns the config of the service's current update or rollback.
+fn config(service: &Service) -> Option<&UpdateConfig> {
+    if is_rollback(service) { &service.spec.rollback } else { &service.spec.update }.as_ref()
+}
+
+/// Returns whether new tasks start before old tasks stop.
+pub(super) fn may_overlap(service: &Service) -> bool {
+    config(service).is_some_and(|config| config.order() == UpdateOrder::StartFirst)
+        && !service.spec.task.as_ref().is_some_and(|task| task.fenced)
+}
+
 /// Plans the next update step and records changes to the update status. Returns `None` if it starts
 /// a rollback, which changes the spec.
 pub(super) fn plan(
@@ -156,9 +167,8 @@ pub(super) fn plan(
     changes: &mut Changes,
 ) -> Option<Plan> {
     let state = service.update.state();
-    let is_rollback = matches!(state, UpdateState::RollingBack | UpdateState::RollbackPaused);
-    let config = if is_rollback { &service.spec.rollback } else { &service.spec.update };
-    let rules = UpdateRules::from_config(config.as_ref());
+    let is_rollback = is_rollback(service);
+    let rules = UpdateRules::from_config(config(service));
     let began = service.update.started_at.as_ref().map(system_time);
     let in_progress = matches!(state, UpdateState::Updating | UpdateState::RollingBack);
     let updater = Updater { store, service, rules, began, now: context.now, in_progress };
@@ -393,8 +403,8 @@ impl Updater<'_> {
         let free = take_over.saturating_sub(summary.preparing);
         let failed = summary.retrying.clone();
         let budget = Budget { begin: free, take_over, retry: free, failed };
-        let (start_first, is_proven) = (self.rules.start_first, summary.good > 0);
-        Plan { budget, start_first, is_proven, is_updated: false, wake_at: summary.wake_at }
+        let is_proven = summary.good > 0;
+        Plan { budget, is_proven, is_updated: false, wake_at: summary.wake_at }
     }
 
     /// Returns a plan in which no further slot starts updating.
