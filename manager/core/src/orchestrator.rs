@@ -36,6 +36,7 @@ pub use leader_state::LeaderState;
 pub(crate) use placed::reconcile_placed;
 pub use rebalance::rebalance;
 pub(crate) use restart::retry_now;
+pub(crate) use updater::is_safe_to_resume;
 
 use crate::clock_random::{Context, earliest};
 use crate::revision;

@@ -26,7 +26,7 @@ pub const MAX_REVISIONS: usize = 10;
 /// Start of the origin of a revision that restores another.
 pub(crate) const ROLLBACK_ORIGIN: &str = "rolled back to revision";
 /// How long a task that follows a failure must run to count as working.
-const STABLE_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A new or updated service that is not yet committed.
 #[derive(Debug)]

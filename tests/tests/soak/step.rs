@@ -101,15 +101,7 @@ impl Step {
             assert!(self.fault.is_some(), "ctl {line} failed without a fault: {output:?}");
             eprintln!("        repeating after: {}", output.stderr.lines().last().unwrap_or(""));
             soak.cluster.wait_until_healthy();
-            let repeat = || {
-                let output = operate();
-                // A fault that hits a new task pauses the update. Follow the error's advice.
-                if output.stderr.contains("ctl service update app_web") {
-                    let _ = soak.manager().ctl(&["service", "update", "--detach", "app_web"]);
-                }
-                output
-            };
-            until(&format!("ctl {line} succeeds"), repeat, is_done);
+            until(&format!("ctl {line} succeeds"), operate, is_done);
         }
         if matches!(operation, Operation::Drain) {
             // A task stops only when its replacement is ready.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::allocator::{self, PortInUse};
 use crate::clock_random::Context;
-use crate::store::{Changes, Meta, Network, Payload, Service, Stack, Store, Task, container_name};
+use crate::store::{Changes, Meta, Network, Payload, Service, Stack, Store, container_name};
 use crate::volume_operation::backup;
 use crate::{network, network_change, orchestrator, payload_version, revision, secrets_configs};
 
@@ -335,18 +335,7 @@ impl StackPass<'_, '_, '_> {
                         revision::with_spec(self.store, old, spec, "deployed", self.context);
                     if new.service == **old && !old.is_job() {
                         orchestrator::retry_now(self.store, old, self.context, self.changes);
-                        // Do not resume an update whose new tasks have crashed: each redeploy would
-                        // replace another healthy task.
-                        let has_ended = |task: &Arc<Task>| {
-                            task.spec_version == old.spec_version
-                                && task.had_container()
-                                && task.state().is_terminal()
-                        };
-                        let is_outdated = |task: &Arc<Task>| {
-                            task.spec_version != old.spec_version && task.is_live()
-                        };
-                        let tasks = || self.store.service_tasks(old.id);
-                        if !(tasks().any(has_ended) && tasks().any(is_outdated)) {
+                        if orchestrator::is_safe_to_resume(self.store, old, self.context.now) {
                             new.service = revision::resumed(old, self.context);
                         }
                     }

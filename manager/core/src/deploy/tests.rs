@@ -4,7 +4,7 @@ use shoal_proto::v1::{
     AddressPair, Affinity, ContainerLimits, ContainerSpec, GenericReservation, Mount, MountType,
     NetworkSpec, PayloadKind, PayloadReference, PayloadSpec, Placement, PortProtocol, PortSpec,
     ReplicatedJobMode, Resources, RestartCondition, RestartPolicy, Schedule, ServiceMode,
-    StackNetwork, StackPayload, StackService, StackSpec, TaskSpec, UpdateConfig,
+    StackNetwork, StackPayload, StackService, StackSpec, TaskSpec, TaskState, UpdateConfig,
     UpdateFailureAction, UpdateOrder, service_mode,
 };
 
@@ -18,7 +18,7 @@ use crate::store::{
     self, Attachment, Change, Changes, Conflict, Network, Object, Service, Stack, Store,
 };
 use crate::testing::{
-    Cluster, declared, host_port, ip, network, port, service, service_spec, spec_of, stack,
+    Cluster, declared, host_port, ip, network, placed, port, service, service_spec, spec_of, stack,
     stack_spec, task,
 };
 
@@ -860,17 +860,29 @@ fn redeploy_resumes_paused_update() {
 }
 
 #[test]
-fn redeploy_keeps_update_paused_if_tasks_crashed() {
+fn redeploy_keeps_update_paused_until_crashed_tasks_have_recovered() {
     let (mut cluster, spec) = (Cluster::default(), stack_spec("app", &["web"]));
     deploy(&mut cluster, &spec).unwrap();
     let mut web = service_of(&cluster, "app_web").clone();
     web.update.set_state(shoal_proto::v1::UpdateState::Paused);
     let mut crashed = task(1, &web, 1);
-    crashed.status.set_state(shoal_proto::v1::TaskState::Failed);
+    crashed.status.set_state(TaskState::Failed);
     crashed.status.container_id = "container".to_owned();
     let outdated = store::Task { spec_version: 0, ..task(2, &web, 2) };
+    let [elsewhere, replacement] =
+        [task(3, &web, 3), task(4, &web, 1)].map(|task| placed(task, 1, TaskState::Assigned));
     cluster.put(web);
     cluster.put(crashed);
     cluster.put(outdated);
     assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, [""; 0]);
+    for task in [elsewhere, replacement] {
+        cluster.now += crate::revision::STABLE_PERIOD;
+        cluster.put(task.clone());
+        cluster.report(task.id, TaskState::Running);
+        assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, [""; 0]);
+    }
+    cluster.now += crate::revision::STABLE_PERIOD;
+    assert_eq!(deploy(&mut cluster, &spec).unwrap().updated, ["app_web"]);
+    let state = service_of(&cluster, "app_web").update.state();
+    assert_eq!(state, shoal_proto::v1::UpdateState::Updating);
 }

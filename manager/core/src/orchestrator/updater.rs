@@ -155,6 +155,25 @@ pub(super) fn may_overlap(service: &Service) -> bool {
         && !service.spec.task.as_ref().is_some_and(|task| task.fenced)
 }
 
+/// Returns whether a paused update may resume without the operator's explicit request. It may not
+/// while a new task has ended and no stable task has taken its place: each attempt would replace
+/// another healthy task.
+pub(crate) fn is_safe_to_resume(store: &Store, service: &Service, now: SystemTime) -> bool {
+    let (new, old): (Vec<&Arc<Task>>, Vec<_>) =
+        store.service_tasks(service.id).partition(|task| task.spec_version == service.spec_version);
+    let period = UpdateRules::from_config(config(service)).monitor.max(revision::STABLE_PERIOD);
+    let is_stable = |task: &Task| {
+        let since = task.status.since.as_ref().map_or(now, system_time);
+        task.is_healthy()
+            && !store.is_lost(task)
+            && now.duration_since(since).is_ok_and(|ran| ran >= period)
+    };
+    let stable: BTreeSet<Slot> =
+        new.iter().filter(|task| is_stable(task)).map(|task| task.slot).collect();
+    let mut ended = new.iter().filter(|task| task.had_container() && task.state().is_terminal());
+    ended.all(|task| stable.contains(&task.slot)) || !old.iter().any(|task| task.is_live())
+}
+
 /// Plans the next update step and records changes to the update status. Returns `None` if it starts
 /// a rollback, which changes the spec.
 pub(super) fn plan(
