@@ -75,7 +75,7 @@ impl Bootstrap {
         match store.node(*node) {
             None => {
                 // Any other nodes in the store come from a backup.
-                shoal_core::volume::mark_restored(store, changes);
+                shoal_core::volume::mark_restored(store, context, changes);
                 let taken = store.nodes().any(|node| node.spec.name == *name);
                 let name = if taken { format!("{name}-{node}") } else { name.clone() };
                 let mut spec = NodeSpec { name, ..NodeSpec::default() };

@@ -1,15 +1,28 @@
 //! What a cluster that was restored from a backup must not assume about its volumes.
 
-use shoal_proto::v1::{NodeDescription, NodeState};
+use shoal_proto::v1::{NodeDescription, NodeState, TaskState};
 
-use crate::store::{Changes, Node, Observation, Store};
+use crate::clock_random::Context;
+use crate::store::{Changes, Node, Observation, Store, Task};
 
 /// Marks the volume lists in a restored store as outdated. No volume is created until each node has
 /// reported again or has been removed, because it may have been created after the backup.
-pub fn mark_restored(store: &Store, changes: &mut Changes) {
+///
+/// Also stops the tasks that would create a named volume. It may have been written to since, and its
+/// node would replace it with an empty volume if it disappeared. The replacements of these tasks
+/// wait for the reports.
+pub fn mark_restored(store: &Store, context: &Context<'_>, changes: &mut Changes) {
     for node in store.nodes() {
         let description = NodeDescription { volumes_outdated: true, ..node.description.clone() };
         changes.observe(node.id, Observation::Description(Box::new(description)));
+    }
+    // The record of a socket stays unwritten, and its users must keep running.
+    let would_create =
+        |id| store.volume(id).is_some_and(|one| one.is_unwritten() && !one.is_path());
+    for task in store.tasks().filter(|task| task.is_live() && task.volumes().any(would_create)) {
+        let stop_reason = "the cluster was restored from before its volume existed".to_owned();
+        let desired = TaskState::Shutdown;
+        changes.update(context, Task { desired, stop_reason, ..(**task).clone() });
     }
 }
 

@@ -116,13 +116,6 @@ impl Host {
         }
     }
 
-    /// Returns whether a restored record tells the host to create a volume that it has already used.
-    pub(super) fn has_outdated_record(&self, name: &str) -> bool {
-        let is_written = self.disk.get(name).is_some_and(|(directory, _)| directory.is_written);
-        let mut records = self.records.iter().filter(|record| record.name == name);
-        is_written && records.any(|record| node_copy::decide(record, None) == Action::Create)
-    }
-
     pub(super) fn has_mounted(&self, name: &str) -> bool {
         let running = self.tasks.values().filter(|(_, state)| *state == TaskState::Running);
         running.flat_map(|(task, _)| &task.volume_claims).any(|claim| claim.name == name)

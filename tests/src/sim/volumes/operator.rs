@@ -201,7 +201,7 @@ impl Simulation {
         self.needs_repair = true;
         let present: Vec<NodeId> = self.hosts.iter().map(|host| host.id).collect();
         self.change(|store, context, changes| {
-            volume::mark_restored(store, changes);
+            volume::mark_restored(store, context, changes);
             for node in store.nodes().filter(|node| !present.contains(&node.id)) {
                 changes.observe(
                     node.id,
@@ -242,10 +242,8 @@ impl Simulation {
     }
 
     fn lose_volume(&mut self, host: usize, name: &str) {
-        // Nothing can remember a volume that is lost before a restored cluster has recorded it
-        // and sent the record to the node.
-        let is_recorded = self.store.volume_by_name(name).is_some_and(|one| !one.is_unwritten())
-            && !self.hosts[host].has_outdated_record(name);
+        // Nothing can remember a volume that is lost before a restored cluster has recorded it.
+        let is_recorded = self.store.volume_by_name(name).is_some_and(|one| !one.is_unwritten());
         if is_recorded && self.hosts[host].disk.remove(name).is_some() {
             self.ledger.log(format!("{host} loses {name}"));
             (self.backup, self.needs_repair) = (None, true);

@@ -335,3 +335,32 @@ fn data_newer_than_a_backup_is_remembered_when_its_node_is_removed() {
         leader.assert_db_waits("is on node-2, which has left the cluster");
     }
 }
+
+#[test]
+fn restored_record_does_not_tell_a_node_to_create_a_used_volume() {
+    for is_global in [false, true] {
+        let (mut leader, mut spec) = (Leader::new(1), project(&[("db", 1, "data")]));
+        if is_global {
+            declared(&mut spec, "db").mode =
+                Some(ServiceMode { mode: Some(Mode::Global(GlobalMode {})) });
+        }
+        // The backup has the assigned task, but not the node's confirmation of the volume.
+        leader.deploy(&spec);
+        while leader.pass().0 {}
+        let record = leader.cluster.store.volumes().next().unwrap().clone();
+        assert_eq!(record.state, VolumeState::New);
+        let ((), changes) = leader
+            .cluster
+            .propose(|store, context, changes| volume::mark_restored(store, context, changes));
+        leader.commit(changes);
+        assert!(!leader.newest_in("t_db.1").is_live());
+        leader.assert_db_waits("has not connected since the cluster was restored");
+
+        leader.report_copy(1, "data", |copy| copy.copy_id.clone_from(&record.copy_id));
+        leader.edit_host(1, |node| node.description.volumes_outdated = false);
+        leader.pass();
+        assert_eq!(leader.hosts_of(["t_db.1"]), [1]);
+        let confirmed = leader.cluster.store.volume(record.id).unwrap();
+        assert_eq!((confirmed.state, &confirmed.copy_id), (VolumeState::Ready, &record.copy_id));
+    }
+}

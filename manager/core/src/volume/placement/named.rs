@@ -93,6 +93,11 @@ impl Request<'_> {
             return Ok(());
         }
         if let Some(record) = store.volume_on(&name, node) {
+            // After a restore, the node may have created the volume already.
+            let unreported = store.node(node).filter(|node| node.description.volumes_outdated);
+            if let Some(node) = unreported.filter(|_| record.is_unwritten()) {
+                return Err(Unavailable::Unreported { name, node: node.shell_safe_name() });
+            }
             return require_record(store, record, requirement);
         }
         let copy = store.node(node).and_then(|node| node.copy(&name));
