@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)] // Only for generated protobuf code.
 
 pub mod api;
+mod grpc;
 pub mod net;
 mod protocol;
 pub mod spec;

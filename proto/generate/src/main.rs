@@ -1,6 +1,7 @@
 //! Generates Rust code from the `.proto` files with a pure-Rust compiler, so `protoc` is not
 //! required.
 
+mod services;
 #[path = "../../sum.rs"]
 mod sum;
 
@@ -35,16 +36,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.btree_map(["."]);
     // These types have handwritten `Debug` implementations that redact secrets.
     config.skip_debug(["shoal.v1.RegistryAuth", "shoal.v1.BuildSecret", "shoal.v1.BackupSecrets"]);
-    tonic_prost_build::configure()
-        .bytes(".shoal.v1.ArchivePart")
-        .bytes(".shoal.v1.ImageArchive")
-        .bytes(".shoal.v1.ReadBlobResponse")
-        .bytes(".shoal.v1.ContextArchive")
-        .bytes(".shoal.v1.BuildProgress.archive")
-        .bytes(".shoal.v1.Assignments.shared")
-        .bytes(".shoal.v1.VolumeChunk")
+    config
+        .service_generator(Box::new(services::SharedBodies::new()))
+        .bytes([
+            ".shoal.v1.ArchivePart",
+            ".shoal.v1.ImageArchive",
+            ".shoal.v1.ReadBlobResponse",
+            ".shoal.v1.ContextArchive",
+            ".shoal.v1.BuildProgress.archive",
+            ".shoal.v1.Assignments.shared",
+            ".shoal.v1.VolumeChunk",
+        ])
         .out_dir(&out)
-        .compile_fds_with_config(descriptors.clone(), config)?;
+        .compile_fds(descriptors.clone())?;
     let mut compiler = protox::Compiler::new([proto.join("proto")])?;
     compiler.include_imports(true).include_source_info(false).open_files(&files)?;
     let mut embedded = EncodedFiles::decode(&*compiler.encode_file_descriptor_set())?;

@@ -841,17 +841,6 @@ pub mod volume_transfer_client {
     pub struct VolumeTransferClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl VolumeTransferClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> VolumeTransferClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -919,29 +908,19 @@ pub mod volume_transfer_client {
         }
         /// Copies a volume to the caller, which must be the target of its move. The caller sends the index
         /// of the files that it already has and receives the differences.
-        pub async fn read_volume(
+        pub fn read_volume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::VolumeChunk>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::VolumeChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::VolumeChunk>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.VolumeTransfer/ReadVolume",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.VolumeTransfer", "ReadVolume"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
     }
 }
@@ -1035,6 +1014,7 @@ pub mod volume_transfer_server {
         T: VolumeTransfer,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -1046,52 +1026,22 @@ pub mod volume_transfer_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.VolumeTransfer/ReadVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadVolumeSvc<T: VolumeTransfer>(pub Arc<T>);
-                    impl<
-                        T: VolumeTransfer,
-                    > tonic::server::StreamingService<super::VolumeChunk>
-                    for ReadVolumeSvc<T> {
-                        type Response = super::VolumeChunk;
-                        type ResponseStream = T::ReadVolumeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as VolumeTransfer>::read_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::read_volume(s, r),
+                        Responses::stream,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -1133,6 +1083,7 @@ pub mod volume_transfer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(VolumeChunk);
 /// Metadata that the store maintains for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -5331,17 +5282,6 @@ pub mod alerts_client {
     pub struct AlertsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl AlertsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> AlertsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -5409,129 +5349,79 @@ pub mod alerts_client {
         }
         /// Returns cluster health and the active alerts. A manager without quorum answers from its own
         /// state and adds a QUORUM_LOST alert.
-        pub async fn get_cluster_status(
+        pub fn get_cluster_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetClusterStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetClusterStatusResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Alerts/GetClusterStatus",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Alerts", "GetClusterStatus"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Adds a notifier. It is sent the active alerts and all later ones.
-        pub async fn create_notifier(
+        pub fn create_notifier(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNotifierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateNotifierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateNotifierResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Alerts/CreateNotifier",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Alerts", "CreateNotifier"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists notifiers by name, without their URLs.
-        pub async fn list_notifiers(
+        pub fn list_notifiers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNotifiersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNotifiersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListNotifiersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Alerts/ListNotifiers",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Alerts", "ListNotifiers"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a notifier and its undelivered notifications.
-        pub async fn remove_notifier(
+        pub fn remove_notifier(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNotifierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNotifierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveNotifierResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Alerts/RemoveNotifier",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Alerts", "RemoveNotifier"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sends one test message from the leader. Fails with FAILED_PRECONDITION if it is not accepted.
-        pub async fn test_notifier(
+        pub fn test_notifier(
             &mut self,
             request: impl tonic::IntoRequest<super::TestNotifierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TestNotifierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::TestNotifierResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Alerts/TestNotifier",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Alerts", "TestNotifier"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -5655,6 +5545,7 @@ pub mod alerts_server {
         T: Alerts,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -5666,231 +5557,50 @@ pub mod alerts_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Alerts/GetClusterStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterStatusSvc<T: Alerts>(pub Arc<T>);
-                    impl<
-                        T: Alerts,
-                    > tonic::server::UnaryService<super::GetClusterStatusRequest>
-                    for GetClusterStatusSvc<T> {
-                        type Response = super::GetClusterStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetClusterStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Alerts>::get_cluster_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterStatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_cluster_status(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/CreateNotifier" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNotifierSvc<T: Alerts>(pub Arc<T>);
-                    impl<
-                        T: Alerts,
-                    > tonic::server::UnaryService<super::CreateNotifierRequest>
-                    for CreateNotifierSvc<T> {
-                        type Response = super::CreateNotifierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateNotifierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Alerts>::create_notifier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNotifierSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/ListNotifiers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNotifiersSvc<T: Alerts>(pub Arc<T>);
-                    impl<
-                        T: Alerts,
-                    > tonic::server::UnaryService<super::ListNotifiersRequest>
-                    for ListNotifiersSvc<T> {
-                        type Response = super::ListNotifiersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNotifiersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Alerts>::list_notifiers(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNotifiersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_notifiers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/RemoveNotifier" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNotifierSvc<T: Alerts>(pub Arc<T>);
-                    impl<
-                        T: Alerts,
-                    > tonic::server::UnaryService<super::RemoveNotifierRequest>
-                    for RemoveNotifierSvc<T> {
-                        type Response = super::RemoveNotifierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNotifierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Alerts>::remove_notifier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNotifierSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Alerts/TestNotifier" => {
-                    #[allow(non_camel_case_types)]
-                    struct TestNotifierSvc<T: Alerts>(pub Arc<T>);
-                    impl<
-                        T: Alerts,
-                    > tonic::server::UnaryService<super::TestNotifierRequest>
-                    for TestNotifierSvc<T> {
-                        type Response = super::TestNotifierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TestNotifierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Alerts>::test_notifier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TestNotifierSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::test_notifier(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -5932,6 +5642,16 @@ pub mod alerts_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(GetClusterStatusRequest);
+crate::grpc::wire_message!(GetClusterStatusResponse);
+crate::grpc::wire_message!(CreateNotifierRequest);
+crate::grpc::wire_message!(CreateNotifierResponse);
+crate::grpc::wire_message!(ListNotifiersRequest);
+crate::grpc::wire_message!(ListNotifiersResponse);
+crate::grpc::wire_message!(RemoveNotifierRequest);
+crate::grpc::wire_message!(RemoveNotifierResponse);
+crate::grpc::wire_message!(TestNotifierRequest);
+crate::grpc::wire_message!(TestNotifierResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadBlobRequest {
     #[prost(string, tag = "1")]
@@ -5994,17 +5714,6 @@ pub mod blobs_client {
     #[derive(Debug, Clone)]
     pub struct BlobsClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl BlobsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> BlobsClient<T>
     where
@@ -6073,26 +5782,19 @@ pub mod blobs_client {
         }
         /// Reads a byte range of a manifest, image config or compressed layer that the node has or is
         /// downloading. The client must verify the digest.
-        pub async fn read_blob(
+        pub fn read_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadBlobRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReadBlobResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Blobs/ReadBlob");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Blobs", "ReadBlob"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::ReadBlobResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Blobs/ReadBlob",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -6183,6 +5885,7 @@ pub mod blobs_server {
         T: Blobs,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -6194,49 +5897,22 @@ pub mod blobs_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Blobs/ReadBlob" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadBlobSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::ReadBlobRequest>
-                    for ReadBlobSvc<T> {
-                        type Response = super::ReadBlobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadBlobRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Blobs>::read_blob(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadBlobSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_blob(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -6278,6 +5954,8 @@ pub mod blobs_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(ReadBlobRequest);
+crate::grpc::wire_message!(ReadBlobResponse);
 /// A node whose share is missing from a response that covers several nodes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeError {
@@ -6745,17 +6423,6 @@ pub mod stats_client {
     pub struct StatsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl StatsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> StatsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -6822,101 +6489,64 @@ pub mod stats_client {
             self
         }
         /// Returns current resource usage. Rates cover the 1 to 15 seconds since each node's last sample.
-        pub async fn get_usage(
+        pub fn get_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetUsageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Stats/GetUsage");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stats", "GetUsage"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::GetUsageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stats/GetUsage",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns resource usage over a period of up to 24 hours.
-        pub async fn get_usage_history(
+        pub fn get_usage_history(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUsageHistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetUsageHistoryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetUsageHistoryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stats/GetUsageHistory",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stats", "GetUsageHistory"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the request rate, error rate and latency of each ingress route over the last minute.
-        pub async fn get_route_traffic(
+        pub fn get_route_traffic(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRouteTrafficRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetRouteTrafficResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetRouteTrafficResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stats/GetRouteTraffic",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stats", "GetRouteTraffic"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Probes the overlay network between nodes. Takes a few seconds if a path is broken.
-        pub async fn check_network(
+        pub fn check_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CheckNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stats/CheckNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stats", "CheckNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -7031,6 +6661,7 @@ pub mod stats_server {
         T: Stats,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -7042,184 +6673,43 @@ pub mod stats_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Stats/GetUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUsageSvc<T: Stats>(pub Arc<T>);
-                    impl<T: Stats> tonic::server::UnaryService<super::GetUsageRequest>
-                    for GetUsageSvc<T> {
-                        type Response = super::GetUsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stats>::get_usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUsageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_usage(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/GetUsageHistory" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUsageHistorySvc<T: Stats>(pub Arc<T>);
-                    impl<
-                        T: Stats,
-                    > tonic::server::UnaryService<super::GetUsageHistoryRequest>
-                    for GetUsageHistorySvc<T> {
-                        type Response = super::GetUsageHistoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetUsageHistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stats>::get_usage_history(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUsageHistorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_usage_history(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/GetRouteTraffic" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRouteTrafficSvc<T: Stats>(pub Arc<T>);
-                    impl<
-                        T: Stats,
-                    > tonic::server::UnaryService<super::GetRouteTrafficRequest>
-                    for GetRouteTrafficSvc<T> {
-                        type Response = super::GetRouteTrafficResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRouteTrafficRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stats>::get_route_traffic(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRouteTrafficSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_route_traffic(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stats/CheckNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckNetworkSvc<T: Stats>(pub Arc<T>);
-                    impl<
-                        T: Stats,
-                    > tonic::server::UnaryService<super::CheckNetworkRequest>
-                    for CheckNetworkSvc<T> {
-                        type Response = super::CheckNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stats>::check_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_network(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -7261,6 +6751,14 @@ pub mod stats_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(GetUsageRequest);
+crate::grpc::wire_message!(GetUsageResponse);
+crate::grpc::wire_message!(GetUsageHistoryRequest);
+crate::grpc::wire_message!(GetUsageHistoryResponse);
+crate::grpc::wire_message!(GetRouteTrafficRequest);
+crate::grpc::wire_message!(GetRouteTrafficResponse);
+crate::grpc::wire_message!(CheckNetworkRequest);
+crate::grpc::wire_message!(CheckNetworkResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckLoginRequest {
     #[prost(message, optional, tag = "1")]
@@ -8122,17 +7620,6 @@ pub mod images_client {
     pub struct ImagesClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl ImagesClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> ImagesClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -8199,401 +7686,246 @@ pub mod images_client {
             self
         }
         /// Verifies credentials with a registry without storing them.
-        pub async fn check_login(
+        pub fn check_login(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckLoginResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CheckLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/CheckLogin",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "CheckLogin"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Resolves an image reference to a digest, so that all nodes run the same image.
-        pub async fn resolve_image(
+        pub fn resolve_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ResolveImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResolveImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ResolveImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/ResolveImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "ResolveImage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Describes an image in its registry without pulling it.
-        pub async fn inspect_remote_image(
+        pub fn inspect_remote_image(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectRemoteImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectRemoteImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::InspectRemoteImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/InspectRemoteImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "InspectRemoteImage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Pulls an image and streams the progress. Damaged layers are downloaded again.
-        pub async fn pull_image(
+        pub fn pull_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PullImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PullImageProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::PullImageProgress>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/PullImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "PullImage"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Stores a copy of a service's image on this node, so that other nodes can fetch it from here.
-        pub async fn replicate_image(
+        pub fn replicate_image(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplicateImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplicateImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ReplicateImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/ReplicateImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "ReplicateImage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Combines images for different platforms into a local multi-platform image.
-        pub async fn create_image_index(
+        pub fn create_image_index(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateImageIndexRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateImageIndexResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateImageIndexResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/CreateImageIndex",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "CreateImageIndex"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Pushes an image to the registry in its reference.
-        pub async fn push_image(
+        pub fn push_image(
             &mut self,
             request: impl tonic::IntoRequest<super::PushImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PushImageProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::PushImageProgress>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/PushImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "PushImage"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Creates an image from a filesystem archive. The client sends a header, then the archive.
-        pub async fn import_image(
+        pub fn import_image(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
                 Message = super::ImportImageRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ImportImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Images/ImportImage",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "ImportImage"));
-            self.inner.client_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the node's images.
-        pub async fn list_images(
+        pub fn list_images(
             &mut self,
             request: impl tonic::IntoRequest<super::ListImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/ListImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "ListImages"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a tag, and the image with its last tag.
-        pub async fn remove_image(
+        pub fn remove_image(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/RemoveImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "RemoveImage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Adds a tag to an image.
-        pub async fn tag_image(
+        pub fn tag_image(
             &mut self,
             request: impl tonic::IntoRequest<super::TagImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TagImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Images/TagImage");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Images", "TagImage"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::TagImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Images/TagImage",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns an image's configuration and layers.
-        pub async fn inspect_image(
+        pub fn inspect_image(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectImageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectImageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::InspectImageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/InspectImage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "InspectImage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes images that no container uses and no service needs from this node.
-        pub async fn prune_images(
+        pub fn prune_images(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/PruneImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "PruneImages"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Exports images as a single tar archive that other container tools can load.
-        pub async fn save_images(
+        pub fn save_images(
             &mut self,
             request: impl tonic::IntoRequest<super::SaveImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageArchive>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::ImageArchive>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/SaveImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "SaveImages"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Imports the images in a tar archive, as written by SaveImages or `docker save`.
-        pub async fn load_images(
+        pub fn load_images(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ArchivePart>,
-        ) -> std::result::Result<
-            tonic::Response<super::LoadImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::LoadImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Images/LoadImages",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "LoadImages"));
-            self.inner.client_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Verifies stored images against their digests.
-        pub async fn verify_images(
+        pub fn verify_images(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VerifyImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Images/VerifyImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Images", "VerifyImages"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -8813,6 +8145,7 @@ pub mod images_server {
         T: Images,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -8824,725 +8157,127 @@ pub mod images_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Images/CheckLogin" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckLoginSvc<T: Images>(pub Arc<T>);
-                    impl<T: Images> tonic::server::UnaryService<super::CheckLoginRequest>
-                    for CheckLoginSvc<T> {
-                        type Response = super::CheckLoginResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckLoginRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::check_login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckLoginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/ResolveImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResolveImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::ResolveImageRequest>
-                    for ResolveImageSvc<T> {
-                        type Response = super::ResolveImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResolveImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::resolve_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResolveImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resolve_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/InspectRemoteImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectRemoteImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::InspectRemoteImageRequest>
-                    for InspectRemoteImageSvc<T> {
-                        type Response = super::InspectRemoteImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectRemoteImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::inspect_remote_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectRemoteImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_remote_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/PullImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct PullImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::ServerStreamingService<super::PullImageRequest>
-                    for PullImageSvc<T> {
-                        type Response = super::PullImageProgress;
-                        type ResponseStream = T::PullImageStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PullImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::pull_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PullImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::pull_image(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/ReplicateImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplicateImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::ReplicateImageRequest>
-                    for ReplicateImageSvc<T> {
-                        type Response = super::ReplicateImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReplicateImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::replicate_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplicateImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::replicate_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/CreateImageIndex" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateImageIndexSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::CreateImageIndexRequest>
-                    for CreateImageIndexSvc<T> {
-                        type Response = super::CreateImageIndexResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateImageIndexRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::create_image_index(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateImageIndexSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_image_index(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/PushImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct PushImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::ServerStreamingService<super::PushImageRequest>
-                    for PushImageSvc<T> {
-                        type Response = super::PushImageProgress;
-                        type ResponseStream = T::PushImageStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PushImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::push_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PushImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::push_image(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/ImportImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::ClientStreamingService<super::ImportImageRequest>
-                    for ImportImageSvc<T> {
-                        type Response = super::ImportImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ImportImageRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::import_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::import_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/ListImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListImagesSvc<T: Images>(pub Arc<T>);
-                    impl<T: Images> tonic::server::UnaryService<super::ListImagesRequest>
-                    for ListImagesSvc<T> {
-                        type Response = super::ListImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::list_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/RemoveImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::RemoveImageRequest>
-                    for RemoveImageSvc<T> {
-                        type Response = super::RemoveImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::remove_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/TagImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct TagImageSvc<T: Images>(pub Arc<T>);
-                    impl<T: Images> tonic::server::UnaryService<super::TagImageRequest>
-                    for TagImageSvc<T> {
-                        type Response = super::TagImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TagImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::tag_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TagImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::tag_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/InspectImage" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectImageSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::InspectImageRequest>
-                    for InspectImageSvc<T> {
-                        type Response = super::InspectImageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectImageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::inspect_image(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectImageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_image(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/PruneImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneImagesSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::PruneImagesRequest>
-                    for PruneImagesSvc<T> {
-                        type Response = super::PruneImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::prune_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/SaveImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct SaveImagesSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::ServerStreamingService<super::SaveImagesRequest>
-                    for SaveImagesSvc<T> {
-                        type Response = super::ImageArchive;
-                        type ResponseStream = T::SaveImagesStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SaveImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::save_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SaveImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::save_images(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Images/LoadImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct LoadImagesSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::ClientStreamingService<super::ArchivePart>
-                    for LoadImagesSvc<T> {
-                        type Response = super::LoadImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::ArchivePart>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::load_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LoadImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::load_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Images/VerifyImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifyImagesSvc<T: Images>(pub Arc<T>);
-                    impl<
-                        T: Images,
-                    > tonic::server::UnaryService<super::VerifyImagesRequest>
-                    for VerifyImagesSvc<T> {
-                        type Response = super::VerifyImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Images>::verify_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifyImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::verify_images(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -9584,6 +8319,38 @@ pub mod images_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CheckLoginRequest);
+crate::grpc::wire_message!(CheckLoginResponse);
+crate::grpc::wire_message!(ResolveImageRequest);
+crate::grpc::wire_message!(ResolveImageResponse);
+crate::grpc::wire_message!(InspectRemoteImageRequest);
+crate::grpc::wire_message!(InspectRemoteImageResponse);
+crate::grpc::wire_message!(PullImageRequest);
+crate::grpc::wire_message!(PullImageProgress);
+crate::grpc::wire_message!(ReplicateImageRequest);
+crate::grpc::wire_message!(ReplicateImageResponse);
+crate::grpc::wire_message!(CreateImageIndexRequest);
+crate::grpc::wire_message!(CreateImageIndexResponse);
+crate::grpc::wire_message!(PushImageRequest);
+crate::grpc::wire_message!(PushImageProgress);
+crate::grpc::wire_message!(ImportImageRequest);
+crate::grpc::wire_message!(ImportImageResponse);
+crate::grpc::wire_message!(ListImagesRequest);
+crate::grpc::wire_message!(ListImagesResponse);
+crate::grpc::wire_message!(RemoveImageRequest);
+crate::grpc::wire_message!(RemoveImageResponse);
+crate::grpc::wire_message!(TagImageRequest);
+crate::grpc::wire_message!(TagImageResponse);
+crate::grpc::wire_message!(InspectImageRequest);
+crate::grpc::wire_message!(InspectImageResponse);
+crate::grpc::wire_message!(PruneImagesRequest);
+crate::grpc::wire_message!(PruneImagesResponse);
+crate::grpc::wire_message!(SaveImagesRequest);
+crate::grpc::wire_message!(ImageArchive);
+crate::grpc::wire_message!(ArchivePart);
+crate::grpc::wire_message!(LoadImagesResponse);
+crate::grpc::wire_message!(VerifyImagesRequest);
+crate::grpc::wire_message!(VerifyImagesResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
     #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 4")]
@@ -10262,17 +9029,6 @@ pub mod builds_client {
     pub struct BuildsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl BuildsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> BuildsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -10339,76 +9095,49 @@ pub mod builds_client {
             self
         }
         /// Builds an image. The client sends the build spec, then each uploaded context in sequence.
-        pub async fn build(
+        pub fn build(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BuildRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BuildProgress>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Builds/Build");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Builds", "Build"));
-            self.inner.streaming(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::BuildProgress>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
+                "/shoal.v1.Builds/Build",
+                request.into_streaming_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Lists the build cache entries.
-        pub async fn list_build_cache(
+        pub fn list_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBuildCacheRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListBuildCacheResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListBuildCacheResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Builds/ListBuildCache",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Builds", "ListBuildCache"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes entries from the node's build cache.
-        pub async fn prune_build_cache(
+        pub fn prune_build_cache(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneBuildCacheRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneBuildCacheResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneBuildCacheResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Builds/PruneBuildCache",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Builds", "PruneBuildCache"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -10518,6 +9247,7 @@ pub mod builds_server {
         T: Builds,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -10529,142 +9259,32 @@ pub mod builds_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Builds/Build" => {
-                    #[allow(non_camel_case_types)]
-                    struct BuildSvc<T: Builds>(pub Arc<T>);
-                    impl<T: Builds> tonic::server::StreamingService<super::BuildRequest>
-                    for BuildSvc<T> {
-                        type Response = super::BuildProgress;
-                        type ResponseStream = T::BuildStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::BuildRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Builds>::build(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BuildSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(inner, |s, r| T::build(s, r), Responses::stream)
                 }
                 "/shoal.v1.Builds/ListBuildCache" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListBuildCacheSvc<T: Builds>(pub Arc<T>);
-                    impl<
-                        T: Builds,
-                    > tonic::server::UnaryService<super::ListBuildCacheRequest>
-                    for ListBuildCacheSvc<T> {
-                        type Response = super::ListBuildCacheResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListBuildCacheRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Builds>::list_build_cache(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListBuildCacheSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_build_cache(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Builds/PruneBuildCache" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneBuildCacheSvc<T: Builds>(pub Arc<T>);
-                    impl<
-                        T: Builds,
-                    > tonic::server::UnaryService<super::PruneBuildCacheRequest>
-                    for PruneBuildCacheSvc<T> {
-                        type Response = super::PruneBuildCacheResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneBuildCacheRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Builds>::prune_build_cache(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneBuildCacheSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_build_cache(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -10706,6 +9326,12 @@ pub mod builds_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(BuildRequest);
+crate::grpc::wire_message!(BuildProgress);
+crate::grpc::wire_message!(ListBuildCacheRequest);
+crate::grpc::wire_message!(ListBuildCacheResponse);
+crate::grpc::wire_message!(PruneBuildCacheRequest);
+crate::grpc::wire_message!(PruneBuildCacheResponse);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRootRequest {}
 impl ::prost::Name for GetRootRequest {
@@ -10810,17 +9436,6 @@ pub mod node_ca_client {
     pub struct NodeCaClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl NodeCaClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> NodeCaClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -10888,52 +9503,35 @@ pub mod node_ca_client {
         }
         /// Returns the root CA certificate. A joining node cannot authenticate the server yet, so it must
         /// check the certificate against the digest in its join token.
-        pub async fn get_root(
+        pub fn get_root(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetRootResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.NodeCa/GetRoot");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.NodeCa", "GetRoot"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::GetRootResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.NodeCa/GetRoot",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Issues a certificate to a new node with a join token, or to an existing node that presents its
         /// current certificate.
-        pub async fn issue_certificate(
+        pub fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::IssueCertificateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.NodeCa/IssueCertificate",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.NodeCa", "IssueCertificate"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -11031,6 +9629,7 @@ pub mod node_ca_server {
         T: NodeCa,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -11042,94 +9641,29 @@ pub mod node_ca_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.NodeCa/GetRoot" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRootSvc<T: NodeCa>(pub Arc<T>);
-                    impl<T: NodeCa> tonic::server::UnaryService<super::GetRootRequest>
-                    for GetRootSvc<T> {
-                        type Response = super::GetRootResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRootRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeCa>::get_root(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRootSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_root(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.NodeCa/IssueCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueCertificateSvc<T: NodeCa>(pub Arc<T>);
-                    impl<
-                        T: NodeCa,
-                    > tonic::server::UnaryService<super::IssueCertificateRequest>
-                    for IssueCertificateSvc<T> {
-                        type Response = super::IssueCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeCa>::issue_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::issue_certificate(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -11171,6 +9705,10 @@ pub mod node_ca_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(GetRootRequest);
+crate::grpc::wire_message!(GetRootResponse);
+crate::grpc::wire_message!(IssueCertificateRequest);
+crate::grpc::wire_message!(IssueCertificateResponse);
 /// Compose files with the files and variables that they refer to.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ComposeProject {
@@ -13387,17 +11925,6 @@ pub mod control_client {
     pub struct ControlClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl ControlClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> ControlClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -13464,1233 +11991,761 @@ pub mod control_client {
             self
         }
         /// Returns an overview of the cluster and of the responding node.
-        pub async fn get_info(
+        pub fn get_info(
             &mut self,
             request: impl tonic::IntoRequest<super::GetInfoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetInfoResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetInfo");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetInfo"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::GetInfoResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/GetInfo",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists nodes by name.
-        pub async fn list_nodes(
+        pub fn list_nodes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNodesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListNodesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListNodes",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListNodes"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a node.
-        pub async fn get_node(
+        pub fn get_node(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/GetNode");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "GetNode"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::GetNodeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/GetNode",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Changes a node's availability, role or labels.
-        pub async fn update_node(
+        pub fn update_node(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateNodeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/UpdateNode",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateNode"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a node, revokes its certificate and reschedules its tasks.
-        pub async fn remove_node(
+        pub fn remove_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveNodeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemoveNode",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the data and services that removing or draining a node would affect.
-        pub async fn get_node_impact(
+        pub fn get_node_impact(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNodeImpactRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeImpact>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::NodeImpact>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetNodeImpact",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetNodeImpact"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Gives a rejoined or restored host the volumes, name and labels of its former node, which is
         /// removed.
-        pub async fn reclaim_node(
+        pub fn reclaim_node(
             &mut self,
             request: impl tonic::IntoRequest<super::ReclaimNodeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReclaimNodeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ReclaimNodeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ReclaimNode",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ReclaimNode"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the records of named local volumes and writable host paths.
-        pub async fn list_cluster_volumes(
+        pub fn list_cluster_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListClusterVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListClusterVolumesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListClusterVolumesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListClusterVolumes",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListClusterVolumes"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Makes the data on a node the current copy of a volume. Tasks on another copy are replaced.
-        pub async fn adopt_volume(
+        pub fn adopt_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::AdoptVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ClusterVolume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/AdoptVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "AdoptVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lets a volume's tasks start with an empty volume. The previous copy is kept and marked stale.
-        pub async fn reset_volume(
+        pub fn reset_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ClusterVolume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ResetVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ResetVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes the record of a volume that no service uses. Deletes no data.
-        pub async fn remove_cluster_volume(
+        pub fn remove_cluster_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ClusterVolume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ClusterVolume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemoveClusterVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveClusterVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the token that a host needs to join the cluster.
-        pub async fn get_join_token(
+        pub fn get_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::GetJoinTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetJoinTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetJoinTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetJoinToken",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetJoinToken"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Atomically creates a stack or updates it to match the spec.
-        pub async fn deploy_stack(
+        pub fn deploy_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::DeployStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeployStackResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::DeployStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/DeployStack",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "DeployStack"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists stacks by name.
-        pub async fn list_stacks(
+        pub fn list_stacks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStacksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListStacksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListStacksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListStacks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListStacks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts removing a stack. Watch the stack to wait for completion.
-        pub async fn remove_stack(
+        pub fn remove_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveStackResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemoveStack",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveStack"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists services by name, with their task counts.
-        pub async fn list_services(
+        pub fn list_services(
             &mut self,
             request: impl tonic::IntoRequest<super::ListServicesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListServicesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListServicesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListServices",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListServices"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a service with its revisions and task counts.
-        pub async fn get_service(
+        pub fn get_service(
             &mut self,
             request: impl tonic::IntoRequest<super::GetServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Creates a service. It belongs to the stack that its "com.docker.stack.namespace" label names,
         /// if any. The same applies to new networks, secrets and configs.
-        pub async fn create_service(
+        pub fn create_service(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/CreateService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "CreateService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Updates a service. Starts a rolling update if tasks must be replaced, and resumes a paused
         /// update.
-        pub async fn update_service(
+        pub fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/UpdateService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Rolls a service back to an earlier revision.
-        pub async fn rollback_service(
+        pub fn rollback_service(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RollbackServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RollbackServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RollbackService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RollbackService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sets the number of replicas of a service.
-        pub async fn scale_service(
+        pub fn scale_service(
             &mut self,
             request: impl tonic::IntoRequest<super::ScaleServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ScaleServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ScaleServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ScaleService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ScaleService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts removing a service. Watch the service to wait for completion.
-        pub async fn remove_service(
+        pub fn remove_service(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveServiceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemoveService",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveService"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Stores registry credentials, or a user, manifest or tag of the cluster registry. The payload
         /// calls accept no other kind: see the Secrets and Configs services.
-        pub async fn create_payload(
+        pub fn create_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePayloadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreatePayloadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreatePayloadResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/CreatePayload",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "CreatePayload"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Updates a payload. New data creates a new version.
-        pub async fn update_payload(
+        pub fn update_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdatePayloadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdatePayloadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdatePayloadResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/UpdatePayload",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "UpdatePayload"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the latest version of each payload.
-        pub async fn list_payloads(
+        pub fn list_payloads(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPayloadsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListPayloadsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListPayloadsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListPayloads",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListPayloads"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes all versions of a payload.
-        pub async fn remove_payload(
+        pub fn remove_payload(
             &mut self,
             request: impl tonic::IntoRequest<super::RemovePayloadRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemovePayloadResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemovePayloadResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemovePayload",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemovePayload"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes manifests from the cluster registry that are not referenced by a tag, a current or past
         /// service revision, or another manifest.
-        pub async fn prune_registry(
+        pub fn prune_registry(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneRegistryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneRegistryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneRegistryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/PruneRegistry",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "PruneRegistry"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists tasks by service name and slot, newest first within a slot.
-        pub async fn list_tasks(
+        pub fn list_tasks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTasksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTasksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListTasksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListTasks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListTasks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists cluster networks by name.
-        pub async fn list_networks(
+        pub fn list_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNetworksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNetworksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListNetworksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListNetworks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListNetworks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a network and its allocated addresses.
-        pub async fn get_network(
+        pub fn get_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Creates a cluster network.
-        pub async fn create_network(
+        pub fn create_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/CreateNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "CreateNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a network. Fails if a service or task uses it.
-        pub async fn remove_network(
+        pub fn remove_network(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RemoveNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RemoveNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes all unused networks that do not belong to a stack.
-        pub async fn prune_networks(
+        pub fn prune_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneNetworksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneNetworksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneNetworksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/PruneNetworks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "PruneNetworks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams the existing objects, then their changes. Fails with UNAVAILABLE if the manager loses
         /// contact with the quorum; resume on another manager.
-        pub async fn watch(
+        pub fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/Watch");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::WatchResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/Watch",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Streams rollout progress until the services converge or fail. An interrupted watch can be
         /// resumed by sending the same request to any manager.
-        pub async fn watch_rollout(
+        pub fn watch_rollout(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRolloutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::RolloutStatus>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::RolloutStatus>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/WatchRollout",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "WatchRollout"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Streams recent cluster events, then new events as they occur.
-        pub async fn watch_history(
+        pub fn watch_history(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchHistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::HistoryEntry>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::HistoryEntry>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/WatchHistory",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "WatchHistory"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Streams the merged logs of a stack, service or task.
-        pub async fn logs(
+        pub fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::LogEntry>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/Logs");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Logs"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::LogEntry>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/Logs",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Returns the cluster's settings and root certificate.
-        pub async fn get_cluster(
+        pub fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetClusterResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetCluster",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetCluster"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Changes the cluster's settings.
-        pub async fn update_cluster(
+        pub fn update_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateClusterResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/UpdateCluster",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateCluster"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the key that unlocks a locked manager.
-        pub async fn get_unlock_key(
+        pub fn get_unlock_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUnlockKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetUnlockKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetUnlockKeyResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetUnlockKey",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetUnlockKey"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts a root CA rotation. GetCluster reports its progress.
-        pub async fn rotate_ca(
+        pub fn rotate_ca(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateCaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateCaResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RotateCaResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RotateCa",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "RotateCa"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Makes every node replace its WireGuard key. GetCluster reports the progress.
-        pub async fn rotate_network_keys(
+        pub fn rotate_network_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateNetworkKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateNetworkKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RotateNetworkKeysResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RotateNetworkKeys",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RotateNetworkKeys"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams a snapshot of the cluster state in the format read by `agent --restore`.
-        pub async fn backup(
+        pub fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::BackupPart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Control/Backup");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Control", "Backup"));
-            self.inner.server_streaming(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::BackupPart>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/Backup",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Starts moving a volume, and the volumes that its services also use, to another node.
-        pub async fn move_volume(
+        pub fn move_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/MoveVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "MoveVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts an import. The client must then call Volumes.ImportVolume on the operation's target.
-        pub async fn start_volume_import(
+        pub fn start_volume_import(
             &mut self,
             request: impl tonic::IntoRequest<super::StartVolumeImportRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/StartVolumeImport",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "StartVolumeImport"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the status of a move, import, backup or restore.
-        pub async fn get_volume_operation(
+        pub fn get_volume_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/GetVolumeOperation",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "GetVolumeOperation"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Abandons an operation. Fails if it has been committed.
-        pub async fn cancel_volume_operation(
+        pub fn cancel_volume_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/CancelVolumeOperation",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "CancelVolumeOperation"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts a backup of a volume.
-        pub async fn back_up_volume(
+        pub fn back_up_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::BackUpVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/BackUpVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "BackUpVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the backups of a volume.
-        pub async fn list_volume_snapshots(
+        pub fn list_volume_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupSource>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeSnapshots>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeSnapshots>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/ListVolumeSnapshots",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "ListVolumeSnapshots"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts restoring a snapshot into a new copy of a volume.
-        pub async fn restore_volume(
+        pub fn restore_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeOperationStatus>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeOperationStatus>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Control/RestoreVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Control", "RestoreVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -15180,6 +13235,7 @@ pub mod control_server {
         T: Control,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -15191,2250 +13247,353 @@ pub mod control_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Control/GetInfo" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetInfoSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetInfoRequest>
-                    for GetInfoSvc<T> {
-                        type Response = super::GetInfoResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetInfoRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_info(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetInfoSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_info(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListNodes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodesSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListNodesRequest>
-                    for ListNodesSvc<T> {
-                        type Response = super::ListNodesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNodesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_nodes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_nodes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::GetNodeRequest>
-                    for GetNodeSvc<T> {
-                        type Response = super::GetNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UpdateNodeRequest>
-                    for UpdateNodeSvc<T> {
-                        type Response = super::UpdateNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::update_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveNodeRequest>
-                    for RemoveNodeSvc<T> {
-                        type Response = super::RemoveNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNodeImpact" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeImpactSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetNodeImpactRequest>
-                    for GetNodeImpactSvc<T> {
-                        type Response = super::NodeImpact;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNodeImpactRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_node_impact(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeImpactSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node_impact(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ReclaimNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReclaimNodeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ReclaimNodeRequest>
-                    for ReclaimNodeSvc<T> {
-                        type Response = super::ReclaimNodeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReclaimNodeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::reclaim_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReclaimNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::reclaim_node(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListClusterVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListClusterVolumesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListClusterVolumesRequest>
-                    for ListClusterVolumesSvc<T> {
-                        type Response = super::ListClusterVolumesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListClusterVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_cluster_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListClusterVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_cluster_volumes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/AdoptVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct AdoptVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::AdoptVolumeRequest>
-                    for AdoptVolumeSvc<T> {
-                        type Response = super::ClusterVolume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AdoptVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::adopt_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AdoptVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::adopt_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ResetVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResetVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ClusterVolumeRequest>
-                    for ResetVolumeSvc<T> {
-                        type Response = super::ClusterVolume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClusterVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::reset_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResetVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::reset_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveClusterVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveClusterVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ClusterVolumeRequest>
-                    for RemoveClusterVolumeSvc<T> {
-                        type Response = super::ClusterVolume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClusterVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_cluster_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveClusterVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_cluster_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetJoinTokenSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetJoinTokenRequest>
-                    for GetJoinTokenSvc<T> {
-                        type Response = super::GetJoinTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetJoinTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_join_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/DeployStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeployStackSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::DeployStackRequest>
-                    for DeployStackSvc<T> {
-                        type Response = super::DeployStackResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeployStackRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::deploy_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeployStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::deploy_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListStacks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListStacksSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListStacksRequest>
-                    for ListStacksSvc<T> {
-                        type Response = super::ListStacksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListStacksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_stacks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListStacksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stacks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveStackSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveStackRequest>
-                    for RemoveStackSvc<T> {
-                        type Response = super::RemoveStackResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveStackRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListServices" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListServicesSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListServicesRequest>
-                    for ListServicesSvc<T> {
-                        type Response = super::ListServicesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListServicesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_services(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListServicesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_services(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetService" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetServiceRequest>
-                    for GetServiceSvc<T> {
-                        type Response = super::GetServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateServiceRequest>
-                    for CreateServiceSvc<T> {
-                        type Response = super::CreateServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateService" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UpdateServiceRequest>
-                    for UpdateServiceSvc<T> {
-                        type Response = super::UpdateServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::update_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RollbackService" => {
-                    #[allow(non_camel_case_types)]
-                    struct RollbackServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RollbackServiceRequest>
-                    for RollbackServiceSvc<T> {
-                        type Response = super::RollbackServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RollbackServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::rollback_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RollbackServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rollback_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ScaleService" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScaleServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ScaleServiceRequest>
-                    for ScaleServiceSvc<T> {
-                        type Response = super::ScaleServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScaleServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::scale_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScaleServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::scale_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveService" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveServiceSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveServiceRequest>
-                    for RemoveServiceSvc<T> {
-                        type Response = super::RemoveServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_service(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveServiceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_service(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreatePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreatePayloadSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreatePayloadRequest>
-                    for CreatePayloadSvc<T> {
-                        type Response = super::CreatePayloadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreatePayloadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreatePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdatePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdatePayloadSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UpdatePayloadRequest>
-                    for UpdatePayloadSvc<T> {
-                        type Response = super::UpdatePayloadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdatePayloadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::update_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdatePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListPayloads" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListPayloadsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListPayloadsRequest>
-                    for ListPayloadsSvc<T> {
-                        type Response = super::ListPayloadsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListPayloadsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_payloads(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListPayloadsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_payloads(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemovePayload" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemovePayloadSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemovePayloadRequest>
-                    for RemovePayloadSvc<T> {
-                        type Response = super::RemovePayloadResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemovePayloadRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_payload(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemovePayloadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_payload(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/PruneRegistry" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneRegistrySvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::PruneRegistryRequest>
-                    for PruneRegistrySvc<T> {
-                        type Response = super::PruneRegistryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneRegistryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::prune_registry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneRegistrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_registry(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListTasks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTasksSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::ListTasksRequest>
-                    for ListTasksSvc<T> {
-                        type Response = super::ListTasksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTasksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_tasks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTasksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tasks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNetworksSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::ListNetworksRequest>
-                    for ListNetworksSvc<T> {
-                        type Response = super::ListNetworksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNetworksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_networks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetNetworkRequest>
-                    for GetNetworkSvc<T> {
-                        type Response = super::GetNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CreateNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::CreateNetworkRequest>
-                    for CreateNetworkSvc<T> {
-                        type Response = super::CreateNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::create_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RemoveNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNetworkSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RemoveNetworkRequest>
-                    for RemoveNetworkSvc<T> {
-                        type Response = super::RemoveNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::remove_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/PruneNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneNetworksSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::PruneNetworksRequest>
-                    for PruneNetworksSvc<T> {
-                        type Response = super::PruneNetworksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneNetworksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::prune_networks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::WatchRequest>
-                    for WatchSvc<T> {
-                        type Response = super::WatchResponse;
-                        type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(inner, |s, r| T::watch(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/WatchRollout" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchRolloutSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::WatchRolloutRequest>
-                    for WatchRolloutSvc<T> {
-                        type Response = super::RolloutStatus;
-                        type ResponseStream = T::WatchRolloutStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchRolloutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::watch_rollout(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchRolloutSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_rollout(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Control/WatchHistory" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchHistorySvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::WatchHistoryRequest>
-                    for WatchHistorySvc<T> {
-                        type Response = super::HistoryEntry;
-                        type ResponseStream = T::WatchHistoryStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchHistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::watch_history(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchHistorySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_history(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Control/Logs" => {
-                    #[allow(non_camel_case_types)]
-                    struct LogsSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::LogsRequest>
-                    for LogsSvc<T> {
-                        type Response = super::LogEntry;
-                        type ResponseStream = T::LogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(inner, |s, r| T::logs(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/GetCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetClusterRequest>
-                    for GetClusterSvc<T> {
-                        type Response = super::GetClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_cluster(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/UpdateCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateClusterSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::UpdateClusterRequest>
-                    for UpdateClusterSvc<T> {
-                        type Response = super::UpdateClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::update_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateClusterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_cluster(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetUnlockKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUnlockKeySvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::GetUnlockKeyRequest>
-                    for GetUnlockKeySvc<T> {
-                        type Response = super::GetUnlockKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetUnlockKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_unlock_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUnlockKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_unlock_key(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RotateCa" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateCaSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::RotateCaRequest>
-                    for RotateCaSvc<T> {
-                        type Response = super::RotateCaResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateCaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::rotate_ca(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateCaSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rotate_ca(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RotateNetworkKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateNetworkKeysSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RotateNetworkKeysRequest>
-                    for RotateNetworkKeysSvc<T> {
-                        type Response = super::RotateNetworkKeysResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateNetworkKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::rotate_network_keys(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateNetworkKeysSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rotate_network_keys(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/Backup" => {
-                    #[allow(non_camel_case_types)]
-                    struct BackupSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::ServerStreamingService<super::BackupRequest>
-                    for BackupSvc<T> {
-                        type Response = super::BackupPart;
-                        type ResponseStream = T::BackupStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::backup(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(inner, |s, r| T::backup(s, r), Responses::stream)
                 }
                 "/shoal.v1.Control/MoveVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct MoveVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::MoveVolumeRequest>
-                    for MoveVolumeSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MoveVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::move_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MoveVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::move_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/StartVolumeImport" => {
-                    #[allow(non_camel_case_types)]
-                    struct StartVolumeImportSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::StartVolumeImportRequest>
-                    for StartVolumeImportSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StartVolumeImportRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::start_volume_import(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StartVolumeImportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_volume_import(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/GetVolumeOperation" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetVolumeOperationSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::VolumeOperationRequest>
-                    for GetVolumeOperationSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeOperationRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::get_volume_operation(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetVolumeOperationSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_volume_operation(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/CancelVolumeOperation" => {
-                    #[allow(non_camel_case_types)]
-                    struct CancelVolumeOperationSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::VolumeOperationRequest>
-                    for CancelVolumeOperationSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeOperationRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::cancel_volume_operation(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CancelVolumeOperationSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::cancel_volume_operation(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/BackUpVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct BackUpVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::BackUpVolumeRequest>
-                    for BackUpVolumeSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackUpVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::back_up_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BackUpVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::back_up_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/ListVolumeSnapshots" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumeSnapshotsSvc<T: Control>(pub Arc<T>);
-                    impl<T: Control> tonic::server::UnaryService<super::BackupSource>
-                    for ListVolumeSnapshotsSvc<T> {
-                        type Response = super::VolumeSnapshots;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BackupSource>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::list_volume_snapshots(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumeSnapshotsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volume_snapshots(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Control/RestoreVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreVolumeSvc<T: Control>(pub Arc<T>);
-                    impl<
-                        T: Control,
-                    > tonic::server::UnaryService<super::RestoreVolumeRequest>
-                    for RestoreVolumeSvc<T> {
-                        type Response = super::VolumeOperationStatus;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestoreVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Control>::restore_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -17476,6 +13635,97 @@ pub mod control_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(GetInfoRequest);
+crate::grpc::wire_message!(GetInfoResponse);
+crate::grpc::wire_message!(ListNodesRequest);
+crate::grpc::wire_message!(ListNodesResponse);
+crate::grpc::wire_message!(GetNodeRequest);
+crate::grpc::wire_message!(GetNodeResponse);
+crate::grpc::wire_message!(UpdateNodeRequest);
+crate::grpc::wire_message!(UpdateNodeResponse);
+crate::grpc::wire_message!(RemoveNodeRequest);
+crate::grpc::wire_message!(RemoveNodeResponse);
+crate::grpc::wire_message!(GetNodeImpactRequest);
+crate::grpc::wire_message!(NodeImpact);
+crate::grpc::wire_message!(ReclaimNodeRequest);
+crate::grpc::wire_message!(ReclaimNodeResponse);
+crate::grpc::wire_message!(ListClusterVolumesRequest);
+crate::grpc::wire_message!(ListClusterVolumesResponse);
+crate::grpc::wire_message!(AdoptVolumeRequest);
+crate::grpc::wire_message!(ClusterVolume);
+crate::grpc::wire_message!(ClusterVolumeRequest);
+crate::grpc::wire_message!(GetJoinTokenRequest);
+crate::grpc::wire_message!(GetJoinTokenResponse);
+crate::grpc::wire_message!(DeployStackRequest);
+crate::grpc::wire_message!(DeployStackResponse);
+crate::grpc::wire_message!(ListStacksRequest);
+crate::grpc::wire_message!(ListStacksResponse);
+crate::grpc::wire_message!(RemoveStackRequest);
+crate::grpc::wire_message!(RemoveStackResponse);
+crate::grpc::wire_message!(ListServicesRequest);
+crate::grpc::wire_message!(ListServicesResponse);
+crate::grpc::wire_message!(GetServiceRequest);
+crate::grpc::wire_message!(GetServiceResponse);
+crate::grpc::wire_message!(CreateServiceRequest);
+crate::grpc::wire_message!(CreateServiceResponse);
+crate::grpc::wire_message!(UpdateServiceRequest);
+crate::grpc::wire_message!(UpdateServiceResponse);
+crate::grpc::wire_message!(RollbackServiceRequest);
+crate::grpc::wire_message!(RollbackServiceResponse);
+crate::grpc::wire_message!(ScaleServiceRequest);
+crate::grpc::wire_message!(ScaleServiceResponse);
+crate::grpc::wire_message!(RemoveServiceRequest);
+crate::grpc::wire_message!(RemoveServiceResponse);
+crate::grpc::wire_message!(CreatePayloadRequest);
+crate::grpc::wire_message!(CreatePayloadResponse);
+crate::grpc::wire_message!(UpdatePayloadRequest);
+crate::grpc::wire_message!(UpdatePayloadResponse);
+crate::grpc::wire_message!(ListPayloadsRequest);
+crate::grpc::wire_message!(ListPayloadsResponse);
+crate::grpc::wire_message!(RemovePayloadRequest);
+crate::grpc::wire_message!(RemovePayloadResponse);
+crate::grpc::wire_message!(PruneRegistryRequest);
+crate::grpc::wire_message!(PruneRegistryResponse);
+crate::grpc::wire_message!(ListTasksRequest);
+crate::grpc::wire_message!(ListTasksResponse);
+crate::grpc::wire_message!(ListNetworksRequest);
+crate::grpc::wire_message!(ListNetworksResponse);
+crate::grpc::wire_message!(GetNetworkRequest);
+crate::grpc::wire_message!(GetNetworkResponse);
+crate::grpc::wire_message!(CreateNetworkRequest);
+crate::grpc::wire_message!(CreateNetworkResponse);
+crate::grpc::wire_message!(RemoveNetworkRequest);
+crate::grpc::wire_message!(RemoveNetworkResponse);
+crate::grpc::wire_message!(PruneNetworksRequest);
+crate::grpc::wire_message!(PruneNetworksResponse);
+crate::grpc::wire_message!(WatchRequest);
+crate::grpc::wire_message!(WatchResponse);
+crate::grpc::wire_message!(WatchRolloutRequest);
+crate::grpc::wire_message!(RolloutStatus);
+crate::grpc::wire_message!(WatchHistoryRequest);
+crate::grpc::wire_message!(HistoryEntry);
+crate::grpc::wire_message!(LogsRequest);
+crate::grpc::wire_message!(LogEntry);
+crate::grpc::wire_message!(GetClusterRequest);
+crate::grpc::wire_message!(GetClusterResponse);
+crate::grpc::wire_message!(UpdateClusterRequest);
+crate::grpc::wire_message!(UpdateClusterResponse);
+crate::grpc::wire_message!(GetUnlockKeyRequest);
+crate::grpc::wire_message!(GetUnlockKeyResponse);
+crate::grpc::wire_message!(RotateCaRequest);
+crate::grpc::wire_message!(RotateCaResponse);
+crate::grpc::wire_message!(RotateNetworkKeysRequest);
+crate::grpc::wire_message!(RotateNetworkKeysResponse);
+crate::grpc::wire_message!(BackupRequest);
+crate::grpc::wire_message!(BackupPart);
+crate::grpc::wire_message!(MoveVolumeRequest);
+crate::grpc::wire_message!(VolumeOperationStatus);
+crate::grpc::wire_message!(StartVolumeImportRequest);
+crate::grpc::wire_message!(VolumeOperationRequest);
+crate::grpc::wire_message!(BackUpVolumeRequest);
+crate::grpc::wire_message!(BackupSource);
+crate::grpc::wire_message!(VolumeSnapshots);
+crate::grpc::wire_message!(RestoreVolumeRequest);
 /// Generated client implementations.
 pub mod lock_client {
     #![allow(
@@ -17491,17 +13741,6 @@ pub mod lock_client {
     #[derive(Debug, Clone)]
     pub struct LockClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl LockClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> LockClient<T>
     where
@@ -17569,23 +13808,19 @@ pub mod lock_client {
             self
         }
         /// Decrypts the manager's keys and starts it.
-        pub async fn unlock(
+        pub fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Lock/Unlock");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Lock", "Unlock"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::UnlockResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Lock/Unlock",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -17673,6 +13908,7 @@ pub mod lock_server {
         T: Lock,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -17684,49 +13920,18 @@ pub mod lock_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Lock/Unlock" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnlockSvc<T: Lock>(pub Arc<T>);
-                    impl<T: Lock> tonic::server::UnaryService<super::UnlockRequest>
-                    for UnlockSvc<T> {
-                        type Response = super::UnlockResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnlockRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Lock>::unlock(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnlockSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(inner, |s, r| T::unlock(s, r), Responses::message)
                 }
                 _ => {
                     Box::pin(async move {
@@ -17768,6 +13973,8 @@ pub mod lock_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(UnlockRequest);
+crate::grpc::wire_message!(UnlockResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateConfigRequest {
     /// Name, unique among configs.
@@ -17983,17 +14190,6 @@ pub mod configs_client {
     pub struct ConfigsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl ConfigsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> ConfigsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -18060,130 +14256,80 @@ pub mod configs_client {
             self
         }
         /// Creates a config.
-        pub async fn create_config(
+        pub fn create_config(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateConfigRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateConfigResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateConfigResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Configs/CreateConfig",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Configs", "CreateConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Updates a config. New data creates a new version, and the services that use the config are
         /// updated to it.
-        pub async fn update_config(
+        pub fn update_config(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateConfigRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateConfigResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateConfigResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Configs/UpdateConfig",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Configs", "UpdateConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the latest version of each config by name, without its data.
-        pub async fn list_configs(
+        pub fn list_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListConfigsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListConfigsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Configs/ListConfigs",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Configs", "ListConfigs"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the latest version of a config, with its data.
-        pub async fn get_config(
+        pub fn get_config(
             &mut self,
             request: impl tonic::IntoRequest<super::GetConfigRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetConfigResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetConfigResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Configs/GetConfig",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Configs", "GetConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes all versions of a config. Fails if a service uses it.
-        pub async fn remove_config(
+        pub fn remove_config(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveConfigRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveConfigResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveConfigResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Configs/RemoveConfig",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Configs", "RemoveConfig"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -18307,6 +14453,7 @@ pub mod configs_server {
         T: Configs,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -18318,229 +14465,50 @@ pub mod configs_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Configs/CreateConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateConfigSvc<T: Configs>(pub Arc<T>);
-                    impl<
-                        T: Configs,
-                    > tonic::server::UnaryService<super::CreateConfigRequest>
-                    for CreateConfigSvc<T> {
-                        type Response = super::CreateConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Configs>::create_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateConfigSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/UpdateConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateConfigSvc<T: Configs>(pub Arc<T>);
-                    impl<
-                        T: Configs,
-                    > tonic::server::UnaryService<super::UpdateConfigRequest>
-                    for UpdateConfigSvc<T> {
-                        type Response = super::UpdateConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Configs>::update_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateConfigSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/ListConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListConfigsSvc<T: Configs>(pub Arc<T>);
-                    impl<
-                        T: Configs,
-                    > tonic::server::UnaryService<super::ListConfigsRequest>
-                    for ListConfigsSvc<T> {
-                        type Response = super::ListConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Configs>::list_configs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListConfigsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_configs(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/GetConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetConfigSvc<T: Configs>(pub Arc<T>);
-                    impl<T: Configs> tonic::server::UnaryService<super::GetConfigRequest>
-                    for GetConfigSvc<T> {
-                        type Response = super::GetConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Configs>::get_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetConfigSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_config(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Configs/RemoveConfig" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveConfigSvc<T: Configs>(pub Arc<T>);
-                    impl<
-                        T: Configs,
-                    > tonic::server::UnaryService<super::RemoveConfigRequest>
-                    for RemoveConfigSvc<T> {
-                        type Response = super::RemoveConfigResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveConfigRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Configs>::remove_config(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveConfigSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_config(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -18582,6 +14550,16 @@ pub mod configs_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CreateConfigRequest);
+crate::grpc::wire_message!(CreateConfigResponse);
+crate::grpc::wire_message!(UpdateConfigRequest);
+crate::grpc::wire_message!(UpdateConfigResponse);
+crate::grpc::wire_message!(ListConfigsRequest);
+crate::grpc::wire_message!(ListConfigsResponse);
+crate::grpc::wire_message!(GetConfigRequest);
+crate::grpc::wire_message!(GetConfigResponse);
+crate::grpc::wire_message!(RemoveConfigRequest);
+crate::grpc::wire_message!(RemoveConfigResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     #[prost(string, tag = "1")]
@@ -18864,17 +14842,6 @@ pub mod volumes_client {
     pub struct VolumesClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl VolumesClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> VolumesClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -18941,245 +14908,154 @@ pub mod volumes_client {
             self
         }
         /// Creates a volume. Succeeds without changes if it already exists with the same options.
-        pub async fn create_volume(
+        pub fn create_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::Volume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/CreateVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "CreateVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the node's volumes.
-        pub async fn list_volumes(
+        pub fn list_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListVolumesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListVolumesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/ListVolumes",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "ListVolumes"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Reports how the mounted files of this node's tasks have changed since the tasks started.
-        pub async fn list_mount_changes(
+        pub fn list_mount_changes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMountChangesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListMountChangesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListMountChangesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/ListMountChanges",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "ListMountChanges"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a volume.
-        pub async fn inspect_volume(
+        pub fn inspect_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Volume>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::Volume>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/InspectVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "InspectVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a volume. Fails if it is in use on the node.
-        pub async fn remove_volume(
+        pub fn remove_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveVolumeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveVolumeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/RemoveVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "RemoveVolume"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes the unused volumes that match the request.
-        pub async fn prune_volumes(
+        pub fn prune_volumes(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneVolumesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneVolumesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneVolumesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/PruneVolumes",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "PruneVolumes"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams a volume as a tar archive.
-        pub async fn export_volume(
+        pub fn export_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportVolumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::VolumeChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::VolumeChunk>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/ExportVolume",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "ExportVolume"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Uploads the tar archive for Control.StartVolumeImport. The operation records the result.
-        pub async fn import_volume(
+        pub fn import_volume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::VolumeChunk>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportVolumeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ImportVolumeResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Volumes/ImportVolume",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "ImportVolume"));
-            self.inner.client_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the progress of a volume operation on this node.
-        pub async fn get_volume_progress(
+        pub fn get_volume_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeOperationRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeProgress>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/GetVolumeProgress",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "GetVolumeProgress"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the snapshots in a restic repository, for Control.ListVolumeSnapshots.
-        pub async fn read_snapshots(
+        pub fn read_snapshots(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadSnapshotsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VolumeSnapshots>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::VolumeSnapshots>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Volumes/ReadSnapshots",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Volumes", "ReadSnapshots"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -19336,6 +15212,7 @@ pub mod volumes_server {
         T: Volumes,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -19347,453 +15224,85 @@ pub mod volumes_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Volumes/CreateVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateVolumeSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::CreateVolumeRequest>
-                    for CreateVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::create_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ListVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListVolumesSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::ListVolumesRequest>
-                    for ListVolumesSvc<T> {
-                        type Response = super::ListVolumesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::list_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_volumes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ListMountChanges" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListMountChangesSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::ListMountChangesRequest>
-                    for ListMountChangesSvc<T> {
-                        type Response = super::ListMountChangesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListMountChangesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::list_mount_changes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListMountChangesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_mount_changes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/InspectVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectVolumeSvc<T: Volumes>(pub Arc<T>);
-                    impl<T: Volumes> tonic::server::UnaryService<super::VolumeRequest>
-                    for InspectVolumeSvc<T> {
-                        type Response = super::Volume;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::inspect_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/RemoveVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveVolumeSvc<T: Volumes>(pub Arc<T>);
-                    impl<T: Volumes> tonic::server::UnaryService<super::VolumeRequest>
-                    for RemoveVolumeSvc<T> {
-                        type Response = super::RemoveVolumeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::remove_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/PruneVolumes" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneVolumesSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::PruneVolumesRequest>
-                    for PruneVolumesSvc<T> {
-                        type Response = super::PruneVolumesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneVolumesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::prune_volumes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneVolumesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_volumes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ExportVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportVolumeSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::ServerStreamingService<super::ExportVolumeRequest>
-                    for ExportVolumeSvc<T> {
-                        type Response = super::VolumeChunk;
-                        type ResponseStream = T::ExportVolumeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportVolumeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::export_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::export_volume(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Volumes/ImportVolume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportVolumeSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::ClientStreamingService<super::VolumeChunk>
-                    for ImportVolumeSvc<T> {
-                        type Response = super::ImportVolumeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::VolumeChunk>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::import_volume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportVolumeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::import_volume(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/GetVolumeProgress" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetVolumeProgressSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::VolumeOperationRequest>
-                    for GetVolumeProgressSvc<T> {
-                        type Response = super::VolumeProgress;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VolumeOperationRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::get_volume_progress(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetVolumeProgressSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_volume_progress(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Volumes/ReadSnapshots" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadSnapshotsSvc<T: Volumes>(pub Arc<T>);
-                    impl<
-                        T: Volumes,
-                    > tonic::server::UnaryService<super::ReadSnapshotsRequest>
-                    for ReadSnapshotsSvc<T> {
-                        type Response = super::VolumeSnapshots;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadSnapshotsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Volumes>::read_snapshots(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadSnapshotsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_snapshots(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -19835,6 +15344,20 @@ pub mod volumes_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CreateVolumeRequest);
+crate::grpc::wire_message!(Volume);
+crate::grpc::wire_message!(ListVolumesRequest);
+crate::grpc::wire_message!(ListVolumesResponse);
+crate::grpc::wire_message!(ListMountChangesRequest);
+crate::grpc::wire_message!(ListMountChangesResponse);
+crate::grpc::wire_message!(VolumeRequest);
+crate::grpc::wire_message!(RemoveVolumeResponse);
+crate::grpc::wire_message!(PruneVolumesRequest);
+crate::grpc::wire_message!(PruneVolumesResponse);
+crate::grpc::wire_message!(ExportVolumeRequest);
+crate::grpc::wire_message!(ImportVolumeResponse);
+crate::grpc::wire_message!(VolumeProgress);
+crate::grpc::wire_message!(ReadSnapshotsRequest);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerRestartPolicy {
     #[prost(enumeration = "ContainerRestart", tag = "1")]
@@ -21865,17 +17388,6 @@ pub mod containers_client {
     pub struct ContainersClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl ContainersClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> ContainersClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -21942,1038 +17454,628 @@ pub mod containers_client {
             self
         }
         /// Creates a container. By default, pulls the image if it is missing.
-        pub async fn create_container(
+        pub fn create_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/CreateContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CreateContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts a created or stopped container.
-        pub async fn start_container(
+        pub fn start_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/StartContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "StartContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sends the stop signal, and kills the container after the grace period.
-        pub async fn stop_container(
+        pub fn stop_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/StopContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "StopContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Stops a container and starts it again.
-        pub async fn restart_container(
+        pub fn restart_container(
             &mut self,
             request: impl tonic::IntoRequest<super::StopContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/RestartContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "RestartContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sends a signal to a container or to one of its exec processes.
-        pub async fn kill_container(
+        pub fn kill_container(
             &mut self,
             request: impl tonic::IntoRequest<super::KillContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/KillContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "KillContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Freezes a container's processes.
-        pub async fn pause_container(
+        pub fn pause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/PauseContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "PauseContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Resumes a paused container.
-        pub async fn unpause_container(
+        pub fn unpause_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/UnpauseContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "UnpauseContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Renames a standalone container.
-        pub async fn rename_container(
+        pub fn rename_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RenameContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/RenameContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "RenameContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a standalone container.
-        pub async fn remove_container(
+        pub fn remove_container(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/RemoveContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "RemoveContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes the stopped standalone containers that match the request. Keeps their volumes.
-        pub async fn prune_containers(
+        pub fn prune_containers(
             &mut self,
             request: impl tonic::IntoRequest<super::PruneContainersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PruneContainersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PruneContainersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/PruneContainers",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "PruneContainers"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Changes a container's resource limits or restart policy.
-        pub async fn update_container(
+        pub fn update_container(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/UpdateContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "UpdateContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Connects a container to a network. Takes effect immediately if the container is running.
-        pub async fn connect_network(
+        pub fn connect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::ConnectNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ConnectNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ConnectNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Disconnects a container from a network.
-        pub async fn disconnect_network(
+        pub fn disconnect_network(
             &mut self,
             request: impl tonic::IntoRequest<super::DisconnectNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/DisconnectNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "DisconnectNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Waits until the container is stopped or removed, and then sends one response. No exit is missed
         /// after the response headers have arrived.
-        pub async fn wait_container(
+        pub fn wait_container(
             &mut self,
             request: impl tonic::IntoRequest<super::WaitContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WaitContainerResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::WaitContainerResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/WaitContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "WaitContainer"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Lists the node's containers.
-        pub async fn list_containers(
+        pub fn list_containers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListContainersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListContainersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListContainersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ListContainers",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ListContainers"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a container's configuration and state.
-        pub async fn inspect_container(
+        pub fn inspect_container(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::InspectContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/InspectContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "InspectContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams a container's log.
-        pub async fn container_logs(
+        pub fn container_logs(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerLogsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::LogEntry>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::LogEntry>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ContainerLogs",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ContainerLogs"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Attaches to a container's stdio. The first request must be an AttachHeader. The server sends an
         /// empty response once attached; no output is missed after that.
-        pub async fn attach_container(
+        pub fn attach_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AttachRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::AttachResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::AttachResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Containers/AttachContainer",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "AttachContainer"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Runs a command in a container. The first request must be an ExecHeader.
-        pub async fn exec_container(
+        pub fn exec_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ExecStreamRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::AttachResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::AttachResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Containers/ExecContainer",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ExecContainer"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Creates an exec instance in a container of this node, without starting it. Unlike the process
         /// of ExecContainer, an instance outlives its client. It is lost when the agent restarts.
-        pub async fn create_exec(
+        pub fn create_exec(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateExecRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateExecResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateExecResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/CreateExec",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CreateExec"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Starts an exec instance and attaches to it. Ending the request stream closes its stdin.
-        pub async fn start_exec(
+        pub fn start_exec(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StartExecRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::StartExecResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::StartExecResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Containers/StartExec",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "StartExec"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Returns an exec instance. An instance that is not running expires after five minutes.
-        pub async fn inspect_exec(
+        pub fn inspect_exec(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectExecRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InspectExecResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::InspectExecResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/InspectExec",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "InspectExec"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sets the terminal size of an exec instance, which need not have started.
-        pub async fn resize_exec(
+        pub fn resize_exec(
             &mut self,
             request: impl tonic::IntoRequest<super::ResizeExecRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResizeExecResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ResizeExecResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ResizeExec",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ResizeExec"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sets the terminal size of a running container.
-        pub async fn resize_container(
+        pub fn resize_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ResizeContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResizeContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ResizeContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ResizeContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ResizeContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the raw resource counters of a container.
-        pub async fn get_container_counters(
+        pub fn get_container_counters(
             &mut self,
             request: impl tonic::IntoRequest<super::GetContainerCountersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetContainerCountersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetContainerCountersResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/GetContainerCounters",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "GetContainerCounters"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the metadata of a path in a container.
-        pub async fn stat_container_path(
+        pub fn stat_container_path(
             &mut self,
             request: impl tonic::IntoRequest<super::StatContainerPathRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::StatContainerPathResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::StatContainerPathResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/StatContainerPath",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "StatContainerPath"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Describes the node's container engine. Does not need a manager.
-        pub async fn get_engine_info(
+        pub fn get_engine_info(
             &mut self,
             request: impl tonic::IntoRequest<super::GetEngineInfoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetEngineInfoResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetEngineInfoResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/GetEngineInfo",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "GetEngineInfo"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists a container's processes.
-        pub async fn top_container(
+        pub fn top_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TopContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::TopContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/TopContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "TopContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams the resource usage of containers.
-        pub async fn container_stats(
+        pub fn container_stats(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerStatsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ContainerStatsResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::ContainerStatsResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ContainerStats",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ContainerStats"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Returns one of the networks of ListNodeNetworks and the node's containers running on it.
-        pub async fn get_node_network(
+        pub fn get_node_network(
             &mut self,
             request: impl tonic::IntoRequest<super::GetNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/GetNodeNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "GetNodeNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists "bridge", "host", "none", the node's local networks and the cluster networks that it uses.
-        pub async fn list_node_networks(
+        pub fn list_node_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::ListNodeNetworksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNodeNetworksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListNodeNetworksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ListNodeNetworks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ListNodeNetworks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Creates a local network, which only this node's standalone containers can join.
-        pub async fn create_node_network(
+        pub fn create_node_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateNodeNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateNodeNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateNodeNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/CreateNodeNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CreateNodeNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a local network. Fails if a container is running on it.
-        pub async fn remove_node_network(
+        pub fn remove_node_network(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveNodeNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveNodeNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/RemoveNodeNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "RemoveNodeNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Streams events for the node's containers, volumes and images.
-        pub async fn watch_node(
+        pub fn watch_node(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchHistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::HistoryEntry>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::HistoryEntry>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/WatchNode",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "WatchNode"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Reports the disk space used by the node's images, containers, volumes and build cache.
-        pub async fn disk_usage(
+        pub fn disk_usage(
             &mut self,
             request: impl tonic::IntoRequest<super::DiskUsageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DiskUsageResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::DiskUsageResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/DiskUsage",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "DiskUsage"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the changes to a container's filesystem.
-        pub async fn diff_container(
+        pub fn diff_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DiffContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::DiffContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/DiffContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "DiffContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Creates an image from a container, on that container's node.
-        pub async fn commit_container(
+        pub fn commit_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CommitContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/CommitContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CommitContainer"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Exports a container's filesystem as a tar archive, excluding volumes.
-        pub async fn export_container(
+        pub fn export_container(
             &mut self,
             request: impl tonic::IntoRequest<super::ContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::TarChunk>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::TarChunk>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/ExportContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ExportContainer"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Streams a path in the container as a tar archive.
-        pub async fn copy_from_container(
+        pub fn copy_from_container(
             &mut self,
             request: impl tonic::IntoRequest<super::CopyFromContainerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::CopyFromContainerResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::CopyFromContainerResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Containers/CopyFromContainer",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CopyFromContainer"));
-            self.inner.server_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Extracts a tar archive into a container. The first request must be a CopyToHeader.
-        pub async fn copy_to_container(
+        pub fn copy_to_container(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
                 Message = super::CopyToContainerRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::ContainerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ContainerResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Containers/CopyToContainer",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "CopyToContainer"));
-            self.inner.client_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Relays one TCP connection to a port on the container's loopback interface. The first request
         /// must be a header. Ending the request stream shuts the connection down for writing. The call ends
         /// when the container closes the connection.
-        pub async fn forward_port(
+        pub fn forward_port(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
                 Message = super::ForwardPortRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ForwardPortResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::ForwardPortResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Containers/ForwardPort",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Containers", "ForwardPort"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
     }
 }
@@ -23446,6 +18548,7 @@ pub mod containers_server {
         T: Containers,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -23457,1878 +18560,302 @@ pub mod containers_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Containers/CreateContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::CreateContainerRequest>
-                    for CreateContainerSvc<T> {
-                        type Response = super::CreateContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::create_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StartContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct StartContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ContainerRequest>
-                    for StartContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::start_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StartContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StopContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct StopContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::StopContainerRequest>
-                    for StopContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StopContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::stop_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StopContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::stop_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RestartContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestartContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::StopContainerRequest>
-                    for RestartContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StopContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::restart_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestartContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::restart_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/KillContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct KillContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::KillContainerRequest>
-                    for KillContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KillContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::kill_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KillContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::kill_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/PauseContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct PauseContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ContainerRequest>
-                    for PauseContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::pause_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PauseContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::pause_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/UnpauseContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnpauseContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ContainerRequest>
-                    for UnpauseContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::unpause_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnpauseContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::unpause_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RenameContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenameContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::RenameContainerRequest>
-                    for RenameContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RenameContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::rename_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenameContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rename_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RemoveContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::RemoveContainerRequest>
-                    for RemoveContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::remove_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/PruneContainers" => {
-                    #[allow(non_camel_case_types)]
-                    struct PruneContainersSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::PruneContainersRequest>
-                    for PruneContainersSvc<T> {
-                        type Response = super::PruneContainersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PruneContainersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::prune_containers(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PruneContainersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::prune_containers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/UpdateContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::UpdateContainerRequest>
-                    for UpdateContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::update_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ConnectNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConnectNetworkSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ConnectNetworkRequest>
-                    for ConnectNetworkSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConnectNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::connect_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConnectNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::connect_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/DisconnectNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct DisconnectNetworkSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::DisconnectNetworkRequest>
-                    for DisconnectNetworkSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DisconnectNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::disconnect_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DisconnectNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::disconnect_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/WaitContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct WaitContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<super::WaitContainerRequest>
-                    for WaitContainerSvc<T> {
-                        type Response = super::WaitContainerResponse;
-                        type ResponseStream = T::WaitContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WaitContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::wait_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WaitContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::wait_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/ListContainers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListContainersSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ListContainersRequest>
-                    for ListContainersSvc<T> {
-                        type Response = super::ListContainersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListContainersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::list_containers(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListContainersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_containers(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/InspectContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::InspectContainerRequest>
-                    for InspectContainerSvc<T> {
-                        type Response = super::InspectContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::inspect_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ContainerLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContainerLogsSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<super::ContainerLogsRequest>
-                    for ContainerLogsSvc<T> {
-                        type Response = super::LogEntry;
-                        type ResponseStream = T::ContainerLogsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerLogsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::container_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContainerLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::container_logs(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/AttachContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct AttachContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::StreamingService<super::AttachRequest>
-                    for AttachContainerSvc<T> {
-                        type Response = super::AttachResponse;
-                        type ResponseStream = T::AttachContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::AttachRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::attach_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AttachContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::attach_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/ExecContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExecContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::StreamingService<super::ExecStreamRequest>
-                    for ExecContainerSvc<T> {
-                        type Response = super::AttachResponse;
-                        type ResponseStream = T::ExecContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ExecStreamRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::exec_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExecContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::exec_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CreateExec" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateExecSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::CreateExecRequest>
-                    for CreateExecSvc<T> {
-                        type Response = super::CreateExecResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateExecRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::create_exec(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateExecSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StartExec" => {
-                    #[allow(non_camel_case_types)]
-                    struct StartExecSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::StreamingService<super::StartExecRequest>
-                    for StartExecSvc<T> {
-                        type Response = super::StartExecResponse;
-                        type ResponseStream = T::StartExecStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::StartExecRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::start_exec(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StartExecSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::start_exec(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/InspectExec" => {
-                    #[allow(non_camel_case_types)]
-                    struct InspectExecSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::InspectExecRequest>
-                    for InspectExecSvc<T> {
-                        type Response = super::InspectExecResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InspectExecRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::inspect_exec(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InspectExecSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::inspect_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ResizeExec" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResizeExecSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ResizeExecRequest>
-                    for ResizeExecSvc<T> {
-                        type Response = super::ResizeExecResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResizeExecRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::resize_exec(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResizeExecSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resize_exec(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ResizeContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResizeContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ResizeContainerRequest>
-                    for ResizeContainerSvc<T> {
-                        type Response = super::ResizeContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResizeContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::resize_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResizeContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::resize_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/GetContainerCounters" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetContainerCountersSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::GetContainerCountersRequest>
-                    for GetContainerCountersSvc<T> {
-                        type Response = super::GetContainerCountersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetContainerCountersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::get_container_counters(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetContainerCountersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_container_counters(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/StatContainerPath" => {
-                    #[allow(non_camel_case_types)]
-                    struct StatContainerPathSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::StatContainerPathRequest>
-                    for StatContainerPathSvc<T> {
-                        type Response = super::StatContainerPathResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::StatContainerPathRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::stat_container_path(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StatContainerPathSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::stat_container_path(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/GetEngineInfo" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetEngineInfoSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::GetEngineInfoRequest>
-                    for GetEngineInfoSvc<T> {
-                        type Response = super::GetEngineInfoResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetEngineInfoRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::get_engine_info(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetEngineInfoSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_engine_info(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/TopContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct TopContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ContainerRequest>
-                    for TopContainerSvc<T> {
-                        type Response = super::TopContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::top_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TopContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::top_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ContainerStats" => {
-                    #[allow(non_camel_case_types)]
-                    struct ContainerStatsSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<super::ContainerStatsRequest>
-                    for ContainerStatsSvc<T> {
-                        type Response = super::ContainerStatsResponse;
-                        type ResponseStream = T::ContainerStatsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerStatsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::container_stats(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ContainerStatsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::container_stats(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/GetNodeNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetNodeNetworkSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::GetNetworkRequest>
-                    for GetNodeNetworkSvc<T> {
-                        type Response = super::GetNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::get_node_network(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetNodeNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_node_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ListNodeNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNodeNetworksSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ListNodeNetworksRequest>
-                    for ListNodeNetworksSvc<T> {
-                        type Response = super::ListNodeNetworksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNodeNetworksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::list_node_networks(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNodeNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_node_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/CreateNodeNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateNodeNetworkSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::CreateNodeNetworkRequest>
-                    for CreateNodeNetworkSvc<T> {
-                        type Response = super::CreateNodeNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateNodeNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::create_node_network(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateNodeNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_node_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/RemoveNodeNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveNodeNetworkSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::RemoveNodeNetworkRequest>
-                    for RemoveNodeNetworkSvc<T> {
-                        type Response = super::RemoveNodeNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveNodeNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::remove_node_network(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveNodeNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_node_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/WatchNode" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchNodeSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<super::WatchHistoryRequest>
-                    for WatchNodeSvc<T> {
-                        type Response = super::HistoryEntry;
-                        type ResponseStream = T::WatchNodeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchHistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::watch_node(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchNodeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::watch_node(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/DiskUsage" => {
-                    #[allow(non_camel_case_types)]
-                    struct DiskUsageSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::DiskUsageRequest>
-                    for DiskUsageSvc<T> {
-                        type Response = super::DiskUsageResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DiskUsageRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::disk_usage(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DiskUsageSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::disk_usage(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/DiffContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct DiffContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::ContainerRequest>
-                    for DiffContainerSvc<T> {
-                        type Response = super::DiffContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::diff_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DiffContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::diff_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/CommitContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::UnaryService<super::CommitContainerRequest>
-                    for CommitContainerSvc<T> {
-                        type Response = super::CommitContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::commit_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::commit_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ExportContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<super::ContainerRequest>
-                    for ExportContainerSvc<T> {
-                        type Response = super::TarChunk;
-                        type ResponseStream = T::ExportContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::export_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::export_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CopyFromContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CopyFromContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ServerStreamingService<
-                        super::CopyFromContainerRequest,
-                    > for CopyFromContainerSvc<T> {
-                        type Response = super::CopyFromContainerResponse;
-                        type ResponseStream = T::CopyFromContainerStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CopyFromContainerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::copy_from_container(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CopyFromContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::copy_from_container(s, r),
+                        Responses::stream,
+                    )
                 }
                 "/shoal.v1.Containers/CopyToContainer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CopyToContainerSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::ClientStreamingService<
-                        super::CopyToContainerRequest,
-                    > for CopyToContainerSvc<T> {
-                        type Response = super::ContainerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::CopyToContainerRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::copy_to_container(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CopyToContainerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::copy_to_container(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Containers/ForwardPort" => {
-                    #[allow(non_camel_case_types)]
-                    struct ForwardPortSvc<T: Containers>(pub Arc<T>);
-                    impl<
-                        T: Containers,
-                    > tonic::server::StreamingService<super::ForwardPortRequest>
-                    for ForwardPortSvc<T> {
-                        type Response = super::ForwardPortResponse;
-                        type ResponseStream = T::ForwardPortStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ForwardPortRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Containers>::forward_port(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ForwardPortSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::forward_port(s, r),
+                        Responses::stream,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -25370,6 +18897,65 @@ pub mod containers_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CreateContainerRequest);
+crate::grpc::wire_message!(CreateContainerResponse);
+crate::grpc::wire_message!(ContainerRequest);
+crate::grpc::wire_message!(ContainerResponse);
+crate::grpc::wire_message!(StopContainerRequest);
+crate::grpc::wire_message!(KillContainerRequest);
+crate::grpc::wire_message!(RenameContainerRequest);
+crate::grpc::wire_message!(RemoveContainerRequest);
+crate::grpc::wire_message!(PruneContainersRequest);
+crate::grpc::wire_message!(PruneContainersResponse);
+crate::grpc::wire_message!(UpdateContainerRequest);
+crate::grpc::wire_message!(ConnectNetworkRequest);
+crate::grpc::wire_message!(DisconnectNetworkRequest);
+crate::grpc::wire_message!(WaitContainerRequest);
+crate::grpc::wire_message!(WaitContainerResponse);
+crate::grpc::wire_message!(ListContainersRequest);
+crate::grpc::wire_message!(ListContainersResponse);
+crate::grpc::wire_message!(InspectContainerRequest);
+crate::grpc::wire_message!(InspectContainerResponse);
+crate::grpc::wire_message!(ContainerLogsRequest);
+crate::grpc::wire_message!(AttachRequest);
+crate::grpc::wire_message!(AttachResponse);
+crate::grpc::wire_message!(ExecStreamRequest);
+crate::grpc::wire_message!(CreateExecRequest);
+crate::grpc::wire_message!(CreateExecResponse);
+crate::grpc::wire_message!(StartExecRequest);
+crate::grpc::wire_message!(StartExecResponse);
+crate::grpc::wire_message!(InspectExecRequest);
+crate::grpc::wire_message!(InspectExecResponse);
+crate::grpc::wire_message!(ResizeExecRequest);
+crate::grpc::wire_message!(ResizeExecResponse);
+crate::grpc::wire_message!(ResizeContainerRequest);
+crate::grpc::wire_message!(ResizeContainerResponse);
+crate::grpc::wire_message!(GetContainerCountersRequest);
+crate::grpc::wire_message!(GetContainerCountersResponse);
+crate::grpc::wire_message!(StatContainerPathRequest);
+crate::grpc::wire_message!(StatContainerPathResponse);
+crate::grpc::wire_message!(GetEngineInfoRequest);
+crate::grpc::wire_message!(GetEngineInfoResponse);
+crate::grpc::wire_message!(TopContainerResponse);
+crate::grpc::wire_message!(ContainerStatsRequest);
+crate::grpc::wire_message!(ContainerStatsResponse);
+crate::grpc::wire_message!(ListNodeNetworksRequest);
+crate::grpc::wire_message!(ListNodeNetworksResponse);
+crate::grpc::wire_message!(CreateNodeNetworkRequest);
+crate::grpc::wire_message!(CreateNodeNetworkResponse);
+crate::grpc::wire_message!(RemoveNodeNetworkRequest);
+crate::grpc::wire_message!(RemoveNodeNetworkResponse);
+crate::grpc::wire_message!(DiskUsageRequest);
+crate::grpc::wire_message!(DiskUsageResponse);
+crate::grpc::wire_message!(DiffContainerResponse);
+crate::grpc::wire_message!(CommitContainerRequest);
+crate::grpc::wire_message!(CommitContainerResponse);
+crate::grpc::wire_message!(TarChunk);
+crate::grpc::wire_message!(CopyFromContainerRequest);
+crate::grpc::wire_message!(CopyFromContainerResponse);
+crate::grpc::wire_message!(CopyToContainerRequest);
+crate::grpc::wire_message!(ForwardPortRequest);
+crate::grpc::wire_message!(ForwardPortResponse);
 /// Why an RPC failed. The status details contain a google.rpc.ErrorInfo with the domain "shoal",
 /// whose reason is one of these names without the prefix, such as "NOT_FOUND". Its metadata has the
 /// "kind" and "name" of the object concerned, if any. Clients branch on the reason or on the status
@@ -25763,17 +19349,6 @@ pub mod ingress_client {
     pub struct IngressClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl IngressClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> IngressClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -25840,129 +19415,79 @@ pub mod ingress_client {
             self
         }
         /// Lists the routes with the state of their certificates.
-        pub async fn list_routes(
+        pub fn list_routes(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRoutesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRoutesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListRoutesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Ingress/ListRoutes",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Ingress", "ListRoutes"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the settings and the certificate of the internal CA.
-        pub async fn get_ingress(
+        pub fn get_ingress(
             &mut self,
             request: impl tonic::IntoRequest<super::GetIngressRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetIngressResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetIngressResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Ingress/GetIngress",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Ingress", "GetIngress"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Changes the settings.
-        pub async fn update_ingress(
+        pub fn update_ingress(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateIngressRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateIngressResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateIngressResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Ingress/UpdateIngress",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Ingress", "UpdateIngress"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sets the stacks that may route a host together.
-        pub async fn share_host(
+        pub fn share_host(
             &mut self,
             request: impl tonic::IntoRequest<super::ShareHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ShareHostResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ShareHostResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Ingress/ShareHost",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Ingress", "ShareHost"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Requests a new certificate for a host without waiting for the renewal time or the backoff.
-        pub async fn renew_host(
+        pub fn renew_host(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RenewHostResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RenewHostResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Ingress/RenewHost",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Ingress", "RenewHost"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -26085,6 +19610,7 @@ pub mod ingress_server {
         T: Ingress,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -26096,227 +19622,50 @@ pub mod ingress_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Ingress/ListRoutes" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRoutesSvc<T: Ingress>(pub Arc<T>);
-                    impl<
-                        T: Ingress,
-                    > tonic::server::UnaryService<super::ListRoutesRequest>
-                    for ListRoutesSvc<T> {
-                        type Response = super::ListRoutesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRoutesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingress>::list_routes(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRoutesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_routes(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/GetIngress" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetIngressSvc<T: Ingress>(pub Arc<T>);
-                    impl<
-                        T: Ingress,
-                    > tonic::server::UnaryService<super::GetIngressRequest>
-                    for GetIngressSvc<T> {
-                        type Response = super::GetIngressResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetIngressRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingress>::get_ingress(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetIngressSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_ingress(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/UpdateIngress" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateIngressSvc<T: Ingress>(pub Arc<T>);
-                    impl<
-                        T: Ingress,
-                    > tonic::server::UnaryService<super::UpdateIngressRequest>
-                    for UpdateIngressSvc<T> {
-                        type Response = super::UpdateIngressResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateIngressRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingress>::update_ingress(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateIngressSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_ingress(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/ShareHost" => {
-                    #[allow(non_camel_case_types)]
-                    struct ShareHostSvc<T: Ingress>(pub Arc<T>);
-                    impl<T: Ingress> tonic::server::UnaryService<super::ShareHostRequest>
-                    for ShareHostSvc<T> {
-                        type Response = super::ShareHostResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ShareHostRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingress>::share_host(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ShareHostSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::share_host(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Ingress/RenewHost" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenewHostSvc<T: Ingress>(pub Arc<T>);
-                    impl<T: Ingress> tonic::server::UnaryService<super::RenewHostRequest>
-                    for RenewHostSvc<T> {
-                        type Response = super::RenewHostResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RenewHostRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ingress>::renew_host(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenewHostSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::renew_host(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -26358,6 +19707,16 @@ pub mod ingress_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(ListRoutesRequest);
+crate::grpc::wire_message!(ListRoutesResponse);
+crate::grpc::wire_message!(GetIngressRequest);
+crate::grpc::wire_message!(GetIngressResponse);
+crate::grpc::wire_message!(UpdateIngressRequest);
+crate::grpc::wire_message!(UpdateIngressResponse);
+crate::grpc::wire_message!(ShareHostRequest);
+crate::grpc::wire_message!(ShareHostResponse);
+crate::grpc::wire_message!(RenewHostRequest);
+crate::grpc::wire_message!(RenewHostResponse);
 /// Cluster-wide ingress state. Only `settings` is sent to workers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IngressState {
@@ -27083,17 +20442,6 @@ pub mod stacks_client {
     pub struct StacksClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl StacksClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> StacksClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -27160,176 +20508,110 @@ pub mod stacks_client {
             self
         }
         /// Returns a stack and its services. The stack's spec can be passed to Control.DeployStack.
-        pub async fn get_stack(
+        pub fn get_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Stacks/GetStack");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stacks", "GetStack"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::GetStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the retained revisions, newest first.
-        pub async fn list_stack_revisions(
+        pub fn list_stack_revisions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStackRevisionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListStackRevisionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListStackRevisionsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/ListStackRevisions",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stacks", "ListStackRevisions"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns a revision's compose source and its differences from another revision.
-        pub async fn get_stack_revision(
+        pub fn get_stack_revision(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStackRevisionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetStackRevisionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetStackRevisionResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/GetStackRevision",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stacks", "GetStackRevision"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Reports what Control.DeployStack would do, and changes nothing.
-        pub async fn plan_stack(
+        pub fn plan_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlanStackResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PlanStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/PlanStack",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Stacks", "PlanStack"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Restores the services, images, networks, secrets and configs of a revision as one change, which
         /// becomes a new revision. Does not wait for the rollout.
-        pub async fn rollback_stack(
+        pub fn rollback_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackStackRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RollbackStackResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RollbackStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/RollbackStack",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stacks", "RollbackStack"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
-        pub async fn get_deploy_state(
+        pub fn get_deploy_state(
             &mut self,
             request: impl tonic::IntoRequest<super::GetDeployStateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetDeployStateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetDeployStateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/GetDeployState",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stacks", "GetDeployState"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lets other stacks take host names and ports that a stack has reserved.
-        pub async fn release_reservations(
+        pub fn release_reservations(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseReservationsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReleaseReservationsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ReleaseReservationsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Stacks/ReleaseReservations",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Stacks", "ReleaseReservations"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -27469,6 +20751,7 @@ pub mod stacks_server {
         T: Stacks,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -27480,317 +20763,64 @@ pub mod stacks_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Stacks/GetStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetStackSvc<T: Stacks>(pub Arc<T>);
-                    impl<T: Stacks> tonic::server::UnaryService<super::GetStackRequest>
-                    for GetStackSvc<T> {
-                        type Response = super::GetStackResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetStackRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::get_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/ListStackRevisions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListStackRevisionsSvc<T: Stacks>(pub Arc<T>);
-                    impl<
-                        T: Stacks,
-                    > tonic::server::UnaryService<super::ListStackRevisionsRequest>
-                    for ListStackRevisionsSvc<T> {
-                        type Response = super::ListStackRevisionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListStackRevisionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::list_stack_revisions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListStackRevisionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_stack_revisions(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/GetStackRevision" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetStackRevisionSvc<T: Stacks>(pub Arc<T>);
-                    impl<
-                        T: Stacks,
-                    > tonic::server::UnaryService<super::GetStackRevisionRequest>
-                    for GetStackRevisionSvc<T> {
-                        type Response = super::GetStackRevisionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetStackRevisionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::get_stack_revision(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetStackRevisionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_revision(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/PlanStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanStackSvc<T: Stacks>(pub Arc<T>);
-                    impl<T: Stacks> tonic::server::UnaryService<super::PlanStackRequest>
-                    for PlanStackSvc<T> {
-                        type Response = super::PlanStackResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanStackRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::plan_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/RollbackStack" => {
-                    #[allow(non_camel_case_types)]
-                    struct RollbackStackSvc<T: Stacks>(pub Arc<T>);
-                    impl<
-                        T: Stacks,
-                    > tonic::server::UnaryService<super::RollbackStackRequest>
-                    for RollbackStackSvc<T> {
-                        type Response = super::RollbackStackResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RollbackStackRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::rollback_stack(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RollbackStackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::rollback_stack(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/GetDeployState" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetDeployStateSvc<T: Stacks>(pub Arc<T>);
-                    impl<
-                        T: Stacks,
-                    > tonic::server::UnaryService<super::GetDeployStateRequest>
-                    for GetDeployStateSvc<T> {
-                        type Response = super::GetDeployStateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetDeployStateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::get_deploy_state(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetDeployStateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_deploy_state(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Stacks/ReleaseReservations" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseReservationsSvc<T: Stacks>(pub Arc<T>);
-                    impl<
-                        T: Stacks,
-                    > tonic::server::UnaryService<super::ReleaseReservationsRequest>
-                    for ReleaseReservationsSvc<T> {
-                        type Response = super::ReleaseReservationsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseReservationsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Stacks>::release_reservations(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseReservationsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::release_reservations(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -27832,6 +20862,20 @@ pub mod stacks_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(GetStackRequest);
+crate::grpc::wire_message!(GetStackResponse);
+crate::grpc::wire_message!(ListStackRevisionsRequest);
+crate::grpc::wire_message!(ListStackRevisionsResponse);
+crate::grpc::wire_message!(GetStackRevisionRequest);
+crate::grpc::wire_message!(GetStackRevisionResponse);
+crate::grpc::wire_message!(PlanStackRequest);
+crate::grpc::wire_message!(PlanStackResponse);
+crate::grpc::wire_message!(RollbackStackRequest);
+crate::grpc::wire_message!(RollbackStackResponse);
+crate::grpc::wire_message!(GetDeployStateRequest);
+crate::grpc::wire_message!(GetDeployStateResponse);
+crate::grpc::wire_message!(ReleaseReservationsRequest);
+crate::grpc::wire_message!(ReleaseReservationsResponse);
 /// A problem at a position in a project's file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectDiagnostic {
@@ -28063,17 +21107,6 @@ pub mod projects_client {
     pub struct ProjectsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl ProjectsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> ProjectsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -28140,80 +21173,50 @@ pub mod projects_client {
             self
         }
         /// Checks a project's syntax and the files that it refers to.
-        pub async fn validate_project(
+        pub fn validate_project(
             &mut self,
             request: impl tonic::IntoRequest<super::ValidateProjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ValidateProjectResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ValidateProjectResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Projects/ValidateProject",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Projects", "ValidateProject"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Reports what DeployProject would do, and changes nothing.
-        pub async fn plan_project(
+        pub fn plan_project(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanProjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlanProjectResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PlanProjectResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Projects/PlanProject",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Projects", "PlanProject"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Deploys a project without waiting for the rollout. An invalid project fails with
         /// INVALID_ARGUMENT; PlanProject returns the same problems as diagnostics.
-        pub async fn deploy_project(
+        pub fn deploy_project(
             &mut self,
             request: impl tonic::IntoRequest<super::DeployProjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeployProjectResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::DeployProjectResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Projects/DeployProject",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Projects", "DeployProject"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -28325,6 +21328,7 @@ pub mod projects_server {
         T: Projects,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -28336,141 +21340,36 @@ pub mod projects_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Projects/ValidateProject" => {
-                    #[allow(non_camel_case_types)]
-                    struct ValidateProjectSvc<T: Projects>(pub Arc<T>);
-                    impl<
-                        T: Projects,
-                    > tonic::server::UnaryService<super::ValidateProjectRequest>
-                    for ValidateProjectSvc<T> {
-                        type Response = super::ValidateProjectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ValidateProjectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Projects>::validate_project(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ValidateProjectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::validate_project(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Projects/PlanProject" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanProjectSvc<T: Projects>(pub Arc<T>);
-                    impl<
-                        T: Projects,
-                    > tonic::server::UnaryService<super::PlanProjectRequest>
-                    for PlanProjectSvc<T> {
-                        type Response = super::PlanProjectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanProjectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Projects>::plan_project(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanProjectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::plan_project(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Projects/DeployProject" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeployProjectSvc<T: Projects>(pub Arc<T>);
-                    impl<
-                        T: Projects,
-                    > tonic::server::UnaryService<super::DeployProjectRequest>
-                    for DeployProjectSvc<T> {
-                        type Response = super::DeployProjectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeployProjectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Projects>::deploy_project(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeployProjectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::deploy_project(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -28512,6 +21411,12 @@ pub mod projects_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(ValidateProjectRequest);
+crate::grpc::wire_message!(ValidateProjectResponse);
+crate::grpc::wire_message!(PlanProjectRequest);
+crate::grpc::wire_message!(PlanProjectResponse);
+crate::grpc::wire_message!(DeployProjectRequest);
+crate::grpc::wire_message!(DeployProjectResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftFrame {
     /// The sender's Raft member ID.
@@ -28566,17 +21471,6 @@ pub mod raft_client {
     #[derive(Debug, Clone)]
     pub struct RaftClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl RaftClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> RaftClient<T>
     where
@@ -28645,23 +21539,19 @@ pub mod raft_client {
         }
         /// Streams Raft messages in one direction for the lifetime of the connection. The first frame
         /// identifies the sender.
-        pub async fn step(
+        pub fn step(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftFrame>,
-        ) -> std::result::Result<tonic::Response<super::StepResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Raft/Step");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Raft", "Step"));
-            self.inner.client_streaming(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::StepResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
+                "/shoal.v1.Raft/Step",
+                request.into_streaming_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -28750,6 +21640,7 @@ pub mod raft_server {
         T: Raft,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -28761,49 +21652,18 @@ pub mod raft_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Raft/Step" => {
-                    #[allow(non_camel_case_types)]
-                    struct StepSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::ClientStreamingService<super::RaftFrame>
-                    for StepSvc<T> {
-                        type Response = super::StepResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::RaftFrame>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Raft>::step(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = StepSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(inner, |s, r| T::step(s, r), Responses::message)
                 }
                 _ => {
                     Box::pin(async move {
@@ -28845,6 +21705,8 @@ pub mod raft_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(RaftFrame);
+crate::grpc::wire_message!(StepResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateSecretRequest {
     /// Name, unique among secrets.
@@ -29060,17 +21922,6 @@ pub mod secrets_client {
     pub struct SecretsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl SecretsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> SecretsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -29137,130 +21988,80 @@ pub mod secrets_client {
             self
         }
         /// Creates a secret.
-        pub async fn create_secret(
+        pub fn create_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateSecretRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateSecretResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateSecretResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Secrets/CreateSecret",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Secrets", "CreateSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Updates a secret. New data creates a new version, and the services that use the secret are
         /// updated to it.
-        pub async fn update_secret(
+        pub fn update_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateSecretRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateSecretResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateSecretResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Secrets/UpdateSecret",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Secrets", "UpdateSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists the latest version of each secret by name, without its data.
-        pub async fn list_secrets(
+        pub fn list_secrets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSecretsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSecretsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListSecretsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Secrets/ListSecrets",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Secrets", "ListSecrets"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the latest version of a secret, without its data.
-        pub async fn get_secret(
+        pub fn get_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::GetSecretRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetSecretResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::GetSecretResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Secrets/GetSecret",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Secrets", "GetSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes all versions of a secret. Fails if a service uses it.
-        pub async fn remove_secret(
+        pub fn remove_secret(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveSecretRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveSecretResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveSecretResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Secrets/RemoveSecret",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Secrets", "RemoveSecret"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -29384,6 +22185,7 @@ pub mod secrets_server {
         T: Secrets,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -29395,229 +22197,50 @@ pub mod secrets_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Secrets/CreateSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSecretSvc<T: Secrets>(pub Arc<T>);
-                    impl<
-                        T: Secrets,
-                    > tonic::server::UnaryService<super::CreateSecretRequest>
-                    for CreateSecretSvc<T> {
-                        type Response = super::CreateSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Secrets>::create_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSecretSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/UpdateSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateSecretSvc<T: Secrets>(pub Arc<T>);
-                    impl<
-                        T: Secrets,
-                    > tonic::server::UnaryService<super::UpdateSecretRequest>
-                    for UpdateSecretSvc<T> {
-                        type Response = super::UpdateSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Secrets>::update_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateSecretSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/ListSecrets" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSecretsSvc<T: Secrets>(pub Arc<T>);
-                    impl<
-                        T: Secrets,
-                    > tonic::server::UnaryService<super::ListSecretsRequest>
-                    for ListSecretsSvc<T> {
-                        type Response = super::ListSecretsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSecretsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Secrets>::list_secrets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSecretsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_secrets(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/GetSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSecretSvc<T: Secrets>(pub Arc<T>);
-                    impl<T: Secrets> tonic::server::UnaryService<super::GetSecretRequest>
-                    for GetSecretSvc<T> {
-                        type Response = super::GetSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Secrets>::get_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSecretSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Secrets/RemoveSecret" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveSecretSvc<T: Secrets>(pub Arc<T>);
-                    impl<
-                        T: Secrets,
-                    > tonic::server::UnaryService<super::RemoveSecretRequest>
-                    for RemoveSecretSvc<T> {
-                        type Response = super::RemoveSecretResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveSecretRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Secrets>::remove_secret(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveSecretSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_secret(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -29659,6 +22282,16 @@ pub mod secrets_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CreateSecretRequest);
+crate::grpc::wire_message!(CreateSecretResponse);
+crate::grpc::wire_message!(UpdateSecretRequest);
+crate::grpc::wire_message!(UpdateSecretResponse);
+crate::grpc::wire_message!(ListSecretsRequest);
+crate::grpc::wire_message!(ListSecretsResponse);
+crate::grpc::wire_message!(GetSecretRequest);
+crate::grpc::wire_message!(GetSecretResponse);
+crate::grpc::wire_message!(RemoveSecretRequest);
+crate::grpc::wire_message!(RemoveSecretResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AgentMessage {
     #[prost(oneof = "agent_message::Message", tags = "1, 2, 3, 4, 5, 6")]
@@ -30461,17 +23094,6 @@ pub mod dispatcher_client {
     pub struct DispatcherClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl DispatcherClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> DispatcherClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -30539,259 +23161,159 @@ pub mod dispatcher_client {
         }
         /// Opens a session that lasts as long as the agent is connected. The agent's first message must be
         /// Hello.
-        pub async fn session(
+        pub fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AgentMessage>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ManagerMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::ManagerMessage>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Dispatcher/Session",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "Session"));
-            self.inner.streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
         /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
         /// disconnects.
-        pub async fn publish_logs(
+        pub fn publish_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
                 Message = super::PublishLogsRequest,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::PublishLogsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::PublishLogsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
                 "/shoal.v1.Dispatcher/PublishLogs",
+                request.into_streaming_request(),
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "PublishLogs"));
-            self.inner.client_streaming(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Sets the cluster networks that a standalone container on this node is attached to. Existing
         /// attachments keep their addresses.
-        pub async fn set_container_networks(
+        pub fn set_container_networks(
             &mut self,
             request: impl tonic::IntoRequest<super::SetContainerNetworksRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetContainerNetworksResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::SetContainerNetworksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/SetContainerNetworks",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetContainerNetworks"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Creates a local network of this node.
-        pub async fn create_local_network(
+        pub fn create_local_network(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateLocalNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateLocalNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateLocalNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/CreateLocalNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "CreateLocalNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a local network of this node and detaches its containers.
-        pub async fn remove_local_network(
+        pub fn remove_local_network(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveLocalNetworkRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveLocalNetworkResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RemoveLocalNetworkResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/RemoveLocalNetwork",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "RemoveLocalNetwork"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the nodes to download a blob from. The caller is itself offered to other nodes as a
         /// source until it ends its search.
-        pub async fn find_blob(
+        pub fn find_blob(
             &mut self,
             request: impl tonic::IntoRequest<super::FindBlobRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FindBlobResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::FindBlobResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/FindBlob",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "FindBlob"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Reports that the node has finished or abandoned a blob download.
-        pub async fn end_search(
+        pub fn end_search(
             &mut self,
             request: impl tonic::IntoRequest<super::EndSearchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndSearchResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::EndSearchResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/EndSearch",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "EndSearch"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns which images a node must keep for other nodes when it frees disk space.
-        pub async fn check_images(
+        pub fn check_images(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CheckImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/CheckImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "CheckImages"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Records the removal of images from a node in the event history.
-        pub async fn report_removed_images(
+        pub fn report_removed_images(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRemovedImagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportRemovedImagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ReportRemovedImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/ReportRemovedImages",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportRemovedImages"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Reports the result of a step of a volume operation.
-        pub async fn report_volume_step(
+        pub fn report_volume_step(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportVolumeStepRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportVolumeStepResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ReportVolumeStepResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Dispatcher/ReportVolumeStep",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportVolumeStep"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -30960,6 +23482,7 @@ pub mod dispatcher_server {
         T: Dispatcher,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -30971,465 +23494,81 @@ pub mod dispatcher_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Dispatcher/Session" => {
-                    #[allow(non_camel_case_types)]
-                    struct SessionSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::StreamingService<super::AgentMessage>
-                    for SessionSvc<T> {
-                        type Response = super::ManagerMessage;
-                        type ResponseStream = T::SessionStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::AgentMessage>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::session(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SessionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(inner, |s, r| T::session(s, r), Responses::stream)
                 }
                 "/shoal.v1.Dispatcher/PublishLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct PublishLogsSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::ClientStreamingService<super::PublishLogsRequest>
-                    for PublishLogsSvc<T> {
-                        type Response = super::PublishLogsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::PublishLogsRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::publish_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PublishLogsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_stream(
+                        inner,
+                        |s, r| T::publish_logs(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/SetContainerNetworks" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetContainerNetworksSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::SetContainerNetworksRequest>
-                    for SetContainerNetworksSvc<T> {
-                        type Response = super::SetContainerNetworksResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetContainerNetworksRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::set_container_networks(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetContainerNetworksSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_container_networks(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/CreateLocalNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateLocalNetworkSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::CreateLocalNetworkRequest>
-                    for CreateLocalNetworkSvc<T> {
-                        type Response = super::CreateLocalNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateLocalNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::create_local_network(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateLocalNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_local_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/RemoveLocalNetwork" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveLocalNetworkSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::RemoveLocalNetworkRequest>
-                    for RemoveLocalNetworkSvc<T> {
-                        type Response = super::RemoveLocalNetworkResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveLocalNetworkRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::remove_local_network(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveLocalNetworkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_local_network(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/FindBlob" => {
-                    #[allow(non_camel_case_types)]
-                    struct FindBlobSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::FindBlobRequest>
-                    for FindBlobSvc<T> {
-                        type Response = super::FindBlobResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FindBlobRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::find_blob(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FindBlobSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_blob(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/EndSearch" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndSearchSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::EndSearchRequest>
-                    for EndSearchSvc<T> {
-                        type Response = super::EndSearchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EndSearchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::end_search(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndSearchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::end_search(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/CheckImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckImagesSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::CheckImagesRequest>
-                    for CheckImagesSvc<T> {
-                        type Response = super::CheckImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::check_images(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/ReportRemovedImages" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportRemovedImagesSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::ReportRemovedImagesRequest>
-                    for ReportRemovedImagesSvc<T> {
-                        type Response = super::ReportRemovedImagesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportRemovedImagesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::report_removed_images(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportRemovedImagesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::report_removed_images(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Dispatcher/ReportVolumeStep" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportVolumeStepSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::ReportVolumeStepRequest>
-                    for ReportVolumeStepSvc<T> {
-                        type Response = super::ReportVolumeStepResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportVolumeStepRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::report_volume_step(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportVolumeStepSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::report_volume_step(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -31471,6 +23610,26 @@ pub mod dispatcher_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(AgentMessage);
+crate::grpc::wire_message!(ManagerMessage);
+crate::grpc::wire_message!(PublishLogsRequest);
+crate::grpc::wire_message!(PublishLogsResponse);
+crate::grpc::wire_message!(SetContainerNetworksRequest);
+crate::grpc::wire_message!(SetContainerNetworksResponse);
+crate::grpc::wire_message!(CreateLocalNetworkRequest);
+crate::grpc::wire_message!(CreateLocalNetworkResponse);
+crate::grpc::wire_message!(RemoveLocalNetworkRequest);
+crate::grpc::wire_message!(RemoveLocalNetworkResponse);
+crate::grpc::wire_message!(FindBlobRequest);
+crate::grpc::wire_message!(FindBlobResponse);
+crate::grpc::wire_message!(EndSearchRequest);
+crate::grpc::wire_message!(EndSearchResponse);
+crate::grpc::wire_message!(CheckImagesRequest);
+crate::grpc::wire_message!(CheckImagesResponse);
+crate::grpc::wire_message!(ReportRemovedImagesRequest);
+crate::grpc::wire_message!(ReportRemovedImagesResponse);
+crate::grpc::wire_message!(ReportVolumeStepRequest);
+crate::grpc::wire_message!(ReportVolumeStepResponse);
 /// The permissions of a user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Access {
@@ -31875,17 +24034,6 @@ pub mod tokens_client {
     pub struct TokensClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl TokensClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
     impl<T> TokensClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
@@ -31952,123 +24100,79 @@ pub mod tokens_client {
             self
         }
         /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
-        pub async fn create_token(
+        pub fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::CreateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Tokens/CreateToken",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Tokens", "CreateToken"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Lists all tokens, including expired tokens.
-        pub async fn list_tokens(
+        pub fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTokensResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::ListTokensResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Tokens/ListTokens",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Tokens", "ListTokens"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Changes the grants of a deployer's token and ends the token's open calls.
-        pub async fn update_token(
+        pub fn update_token(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::UpdateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Tokens/UpdateToken",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Tokens", "UpdateToken"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Deletes a token and ends its open calls.
-        pub async fn revoke_token(
+        pub fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RevokeTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Tokens/RevokeToken",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Tokens", "RevokeToken"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Returns the caller's name and permissions.
-        pub async fn who_am_i(
+        pub fn who_am_i(
             &mut self,
             request: impl tonic::IntoRequest<super::WhoAmIRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/shoal.v1.Tokens/WhoAmI");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("shoal.v1.Tokens", "WhoAmI"));
-            self.inner.unary(req, path, codec).await
+        ) -> crate::grpc::Reply<'_, super::WhoAmIResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/WhoAmI",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -32188,6 +24292,7 @@ pub mod tokens_server {
         T: Tokens,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -32199,227 +24304,50 @@ pub mod tokens_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Tokens/CreateToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateTokenSvc<T: Tokens>(pub Arc<T>);
-                    impl<
-                        T: Tokens,
-                    > tonic::server::UnaryService<super::CreateTokenRequest>
-                    for CreateTokenSvc<T> {
-                        type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Tokens>::create_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/ListTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTokensSvc<T: Tokens>(pub Arc<T>);
-                    impl<T: Tokens> tonic::server::UnaryService<super::ListTokensRequest>
-                    for ListTokensSvc<T> {
-                        type Response = super::ListTokensResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTokensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Tokens>::list_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTokensSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tokens(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/UpdateToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateTokenSvc<T: Tokens>(pub Arc<T>);
-                    impl<
-                        T: Tokens,
-                    > tonic::server::UnaryService<super::UpdateTokenRequest>
-                    for UpdateTokenSvc<T> {
-                        type Response = super::UpdateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Tokens>::update_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/RevokeToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeTokenSvc<T: Tokens>(pub Arc<T>);
-                    impl<
-                        T: Tokens,
-                    > tonic::server::UnaryService<super::RevokeTokenRequest>
-                    for RevokeTokenSvc<T> {
-                        type Response = super::RevokeTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Tokens>::revoke_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::revoke_token(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Tokens/WhoAmI" => {
-                    #[allow(non_camel_case_types)]
-                    struct WhoAmISvc<T: Tokens>(pub Arc<T>);
-                    impl<T: Tokens> tonic::server::UnaryService<super::WhoAmIRequest>
-                    for WhoAmISvc<T> {
-                        type Response = super::WhoAmIResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WhoAmIRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Tokens>::who_am_i(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WhoAmISvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::who_am_i(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -32461,6 +24389,16 @@ pub mod tokens_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(CreateTokenRequest);
+crate::grpc::wire_message!(CreateTokenResponse);
+crate::grpc::wire_message!(ListTokensRequest);
+crate::grpc::wire_message!(ListTokensResponse);
+crate::grpc::wire_message!(UpdateTokenRequest);
+crate::grpc::wire_message!(UpdateTokenResponse);
+crate::grpc::wire_message!(RevokeTokenRequest);
+crate::grpc::wire_message!(RevokeTokenResponse);
+crate::grpc::wire_message!(WhoAmIRequest);
+crate::grpc::wire_message!(WhoAmIResponse);
 /// Generated client implementations.
 pub mod audit_client {
     #![allow(
@@ -32476,17 +24414,6 @@ pub mod audit_client {
     #[derive(Debug, Clone)]
     pub struct AuditClient<T> {
         inner: tonic::client::Grpc<T>,
-    }
-    impl AuditClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
     }
     impl<T> AuditClient<T>
     where
@@ -32554,79 +24481,49 @@ pub mod audit_client {
             self
         }
         /// Appends events to the cluster's history.
-        pub async fn record_audit_events(
+        pub fn record_audit_events(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordAuditEventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordAuditEventsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RecordAuditEventsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Audit/RecordAuditEvents",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Audit", "RecordAuditEvents"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Adds a session to a token, and removes the token's expired and excess sessions.
-        pub async fn record_login(
+        pub fn record_login(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLoginResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RecordLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Audit/RecordLogin",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Audit", "RecordLogin"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
         /// Removes a session from a token, if both still exist.
-        pub async fn record_logout(
+        pub fn record_logout(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLogoutResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> crate::grpc::Reply<'_, super::RecordLogoutResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
                 "/shoal.v1.Audit/RecordLogout",
+                request.into_request(),
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("shoal.v1.Audit", "RecordLogout"));
-            self.inner.unary(req, path, codec).await
+            crate::grpc::client::Connection(&mut self.inner).message(call)
         }
     }
 }
@@ -32733,6 +24630,7 @@ pub mod audit_server {
         T: Audit,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
     {
         type Response = http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
@@ -32744,139 +24642,36 @@ pub mod audit_server {
             Poll::Ready(Ok(()))
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
                 "/shoal.v1.Audit/RecordAuditEvents" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecordAuditEventsSvc<T: Audit>(pub Arc<T>);
-                    impl<
-                        T: Audit,
-                    > tonic::server::UnaryService<super::RecordAuditEventsRequest>
-                    for RecordAuditEventsSvc<T> {
-                        type Response = super::RecordAuditEventsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecordAuditEventsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::record_audit_events(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecordAuditEventsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_audit_events(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordLogin" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecordLoginSvc<T: Audit>(pub Arc<T>);
-                    impl<T: Audit> tonic::server::UnaryService<super::RecordLoginRequest>
-                    for RecordLoginSvc<T> {
-                        type Response = super::RecordLoginResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecordLoginRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::record_login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecordLoginSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_login(s, r),
+                        Responses::message,
+                    )
                 }
                 "/shoal.v1.Audit/RecordLogout" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecordLogoutSvc<T: Audit>(pub Arc<T>);
-                    impl<
-                        T: Audit,
-                    > tonic::server::UnaryService<super::RecordLogoutRequest>
-                    for RecordLogoutSvc<T> {
-                        type Response = super::RecordLogoutResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecordLogoutRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::record_logout(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecordLogoutSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_logout(s, r),
+                        Responses::message,
+                    )
                 }
                 _ => {
                     Box::pin(async move {
@@ -32918,6 +24713,12 @@ pub mod audit_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+crate::grpc::wire_message!(RecordAuditEventsRequest);
+crate::grpc::wire_message!(RecordAuditEventsResponse);
+crate::grpc::wire_message!(RecordLoginRequest);
+crate::grpc::wire_message!(RecordLoginResponse);
+crate::grpc::wire_message!(RecordLogoutRequest);
+crate::grpc::wire_message!(RecordLogoutResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
     #[prost(
