@@ -15,9 +15,19 @@ lint:
     # The zero value of these enums is the setting's default, so that clients can omit it.
     ENUM_ZERO_VALUE_SUFFIX:
       - proto/shoal/v1/build.proto
+      - proto/shoal/v1/cluster.proto
+      - proto/shoal/v1/cluster_volume.proto
       - proto/shoal/v1/container.proto
+      - proto/shoal/v1/container_spec.proto
       - proto/shoal/v1/control.proto
       - proto/shoal/v1/encryption.proto
+      - proto/shoal/v1/endpoint.proto
+      - proto/shoal/v1/payload.proto
+      - proto/shoal/v1/port.proto
+      - proto/shoal/v1/service.proto
+      - proto/shoal/v1/task.proto
+    # This file only re-exports what it defined in release 0.1.
+    IMPORT_NO_PUBLIC:
       - proto/shoal/v1/types.proto
     # These services deliberately share messages, such as ContainerRequest and LogEntry.
     RPC_REQUEST_RESPONSE_UNIQUE: &shared_messages
