@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use shoal_files::free_space::Reclaimer;
+use shoal_spawn::Blocking;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
 use crate::error::ImageError;
 use crate::layer::{shortfall, with_reclaimer};
@@ -78,16 +79,18 @@ impl Inner {
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Arc<Self>) -> T + Send + 'static,
-    ) -> JoinHandle<T> {
+    ) -> Blocking<T> {
         let store = Arc::clone(self);
-        tokio::task::spawn_blocking(move || {
-            let (weak, runtime) = (Arc::downgrade(&store), Handle::current());
-            let reclaimer = move || {
-                let Some(store) = weak.upgrade() else { return false };
-                let pruned = runtime.block_on(store.reclaim_space());
-                pruned.is_ok_and(|pruned| pruned.freed > 0)
-            };
-            with_reclaimer(Arc::new(reclaimer), || work(&store))
+        shoal_spawn::blocking(move || with_reclaimer(store.reclaimer(), || work(&store)))
+    }
+
+    /// Returns a function that evicts unused images, and reports whether that freed any space.
+    fn reclaimer(self: &Arc<Self>) -> Reclaimer {
+        let (weak, runtime) = (Arc::downgrade(self), Handle::current());
+        Arc::new(move || {
+            let Some(store) = weak.upgrade() else { return false };
+            let pruned = runtime.block_on(store.reclaim_space());
+            pruned.is_ok_and(|pruned| pruned.freed > 0)
         })
     }
 
