@@ -7,6 +7,8 @@
 
 pub(crate) mod client;
 pub(crate) mod server;
+#[cfg(test)]
+mod tests;
 
 use std::marker::PhantomData;
 use std::pin::Pin;
