@@ -5,11 +5,13 @@
 
 pub mod api;
 mod grpc;
+pub mod lookup;
 pub mod net;
 mod protocol;
 pub mod spec;
 pub mod text;
 pub mod units;
+pub mod volume;
 
 /// Everything in the protobuf package `shoal.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, rust_2018_idioms)]
@@ -23,6 +25,10 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin
 /// Maximum size of response headers that clients accept, in bytes. gRPC sends errors in headers,
 /// and up to 100 diagnostics can exceed the usual 16 KiB limit.
 pub const MAX_HEADER_BYTES: u32 = 1 << 20;
+
+/// Number of peers that a node probes by default. This also bounds the number of status updates
+/// that one unreachable node causes.
+pub const MAX_PROBED_PEERS: usize = 16;
 
 pub use api::error_info::StatusExt;
 pub use api::id::{

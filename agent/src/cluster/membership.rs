@@ -20,7 +20,6 @@ use crate::config::{Config, prompt_for_token};
 use crate::host::identity::Identity;
 
 pub(crate) use bootstrap::check;
-pub(crate) use join::AcceptAnyCertificate;
 pub(crate) use reconcile::MembershipReconciler;
 pub(crate) use state_dir::NodeDir;
 

@@ -6,49 +6,11 @@ mod container;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
+pub use shoal_proto::lookup::LookupError;
 
-pub use container::{TaskNames, container, is_service_name, resolve_name};
+pub use container::{container, is_service_name};
 
 use crate::store::{Network, Node, Service, Stack, Store, Task, Volume};
-
-/// Error returned when a name matches no object or several objects.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LookupError {
-    /// No object matches.
-    #[error("no such {kind}: {name}")]
-    Missing {
-        /// The object type, such as "service", "stack", "node" or "task".
-        kind: &'static str,
-        /// The requested name.
-        name: String,
-    },
-    /// The ID prefix matches several objects.
-    #[error("ambiguous ID prefix {name}: it matches {count} {kind} IDs; use a longer prefix")]
-    Ambiguous {
-        /// The object type: "service", "network", "node" or "task".
-        kind: &'static str,
-        /// The requested prefix.
-        name: String,
-        /// Number of matches.
-        count: usize,
-    },
-    /// Several nodes have a volume or host path of this name.
-    #[error("{name} is in use on {count} nodes; specify one of them as {name}@NODE")]
-    AmbiguousVolume {
-        /// The requested name.
-        name: String,
-        /// Number of matches.
-        count: usize,
-    },
-    /// The name matches several containers.
-    #[error("{name} matches several containers: {}; specify one of them", candidates.join(", "))]
-    AmbiguousName {
-        /// The requested name.
-        name: String,
-        /// Unambiguous names of the matching containers.
-        candidates: Vec<String>,
-    },
-}
 
 fn by_id_prefix<T>(
     kind: &'static str,

@@ -2,14 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use shoal_proto::MAX_PROBED_PEERS;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NetworkPath, NetworkPathState, NodeState};
 
 use crate::store::{Node, Store};
-
-/// Number of peers that a node probes by default. This also bounds the number of status updates
-/// that one unreachable node causes.
-pub const MAX_PROBED_PEERS: usize = 16;
 
 /// Adds names and a remedy to a path that `source` reported. Returns `None` for an unknown node.
 #[must_use]

@@ -11,7 +11,6 @@ mod alert;
 mod certificate;
 mod change;
 mod convert;
-pub mod copy_id;
 mod events;
 mod index;
 mod invariants;
@@ -49,7 +48,7 @@ pub use reservations::Reserved;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;
 pub use unique_keys::Claim;
-pub use volume::{Volume, describe_volume};
+pub use volume::Volume;
 
 pub(crate) use object::{container_name, is_implicit};
 pub(crate) use reference::for_object as references;

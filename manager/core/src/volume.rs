@@ -10,7 +10,6 @@ mod admin;
 pub(crate) mod claim;
 mod impact;
 pub(crate) mod mounts;
-pub mod node_copy;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
 mod restore;
@@ -21,13 +20,13 @@ use std::sync::Arc;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
+pub use shoal_proto::volume::{copy_id, describe, node_copy};
 
 pub use admin::{Busy, VolumeError, adopt, remove, reset};
 pub use impact::{DataAtRisk, check_drain, check_removal, node_impact};
 pub use restore::{awaits_host, mark_restored};
 
 use crate::store::{Node, Store};
-pub use crate::store::{copy_id, describe_volume as describe};
 
 /// Maximum number of nodes that a message lists.
 const MAX_LISTED_NODES: usize = 5;

@@ -16,3 +16,4 @@ pub mod method;
 pub mod newer_client;
 pub mod password;
 pub mod trace;
+pub mod unverified_tls;

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+/// The label that names the stack of an object.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
 /// Returns whether `labels` match a `NAME` or `NAME=VALUE` selector.
 #[must_use]
 pub fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {

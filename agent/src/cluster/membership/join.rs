@@ -7,10 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::pki_types::ServerName;
+use rustls::ClientConfig;
 use shoal_manager::ca::{JoinToken, NodeCertificate, NodeKey, manager_client};
 use shoal_manager::keys;
 use shoal_manager::raft::DataKey;
@@ -19,6 +18,7 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::node_ca_client::NodeCaClient;
 use shoal_proto::v1::{GetRootRequest, IssueCertificateRequest, NodeRole};
 use shoal_rpc::dial::Dialer;
+use shoal_rpc::unverified_tls::AcceptAnyCertificate;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Uri};
@@ -193,54 +193,4 @@ async fn connect_unverified(address: &str) -> anyhow::Result<Channel> {
         .connect_with_connector(dial)
         .await
         .context("cannot connect; check that this is a manager's --advertise address and port")
-}
-
-/// Verifier that accepts any certificate. Used to fetch the root CA, which is then checked
-/// against the join token, and where the operator has disabled verification.
-#[derive(Debug)]
-pub(crate) struct AcceptAnyCertificate(pub(crate) Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(
-            message,
-            cert,
-            dss,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(
-            message,
-            cert,
-            dss,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeSet;
 
+pub use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{Mount, PayloadKind, StackSpec};
 
-/// The label that names the stack of an object.
-pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// The labels that every object of a stack has.
 pub(crate) const STACK_LABELS: [&str; 2] = [STACK_LABEL, "com.docker.compose.project"];
 

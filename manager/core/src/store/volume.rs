@@ -7,10 +7,10 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{
     self, StaleCopy, VolumeOperation, VolumePhase, VolumeReplicas, VolumeState, VolumeUser,
 };
+use shoal_proto::volume::{copy_id, describe};
 use shoal_proto::{NodeId, VolumeId};
 
 use super::convert::ConvertError;
-use super::copy_id;
 use super::object::{Meta, Node, Slot};
 use crate::clock_random::Context;
 
@@ -217,7 +217,7 @@ impl Volume {
 
 impl fmt::Display for Volume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&describe_volume(&self.name))
+        f.write_str(&describe(&self.name))
     }
 }
 
@@ -267,8 +267,3 @@ impl TryFrom<v1::ClusterVolume> for Volume {
     }
 }
 
-/// Returns "volume NAME" or "path PATH".
-#[must_use]
-pub fn describe_volume(name: &str) -> String {
-    format!("{} {name}", if name.starts_with('/') { "path" } else { "volume" })
-}

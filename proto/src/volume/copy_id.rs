@@ -4,9 +4,11 @@
 //! that is newer than their record. Any node that was once sent the record knows the volume ID and
 //! can report a false generation, so a newer copy blocks the volume until an operator decides.
 
-use shoal_proto::VolumeId;
+use crate::VolumeId;
 
-pub(crate) fn format(volume: VolumeId, generation: u64, random: u128) -> String {
+/// Returns the identity of a new copy.
+#[must_use]
+pub fn format(volume: VolumeId, generation: u64, random: u128) -> String {
     format!("{volume}.{generation}.{:08x}", random as u32)
 }
 

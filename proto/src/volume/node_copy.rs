@@ -1,9 +1,8 @@
 //! Decides what a node does with its data before a task mounts a named volume. Shared by the agent
 //! and the simulation.
 
-use shoal_proto::v1::{ClusterVolume, VolumeCopy, VolumeState};
-
 use super::copy_id::{generation, supersedes};
+use crate::v1::{ClusterVolume, VolumeCopy, VolumeState};
 
 /// How a node provides the current copy of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
