@@ -22,9 +22,9 @@ LAYERS = {
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history view watch"
     " < access dispatch",
-    "agent/src": "host config < cluster < engine < distribution < session metrics < api < server < daemon",
-    "agent/src/engine": "client_disconnect < node < container < task < standalone < helper"
-    " < build backup volume_steps < ops",
+    "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
+    "agent/engine/src": "host client_disconnect log_driver < volume log_shipper < node < container"
+    " < task < standalone < helper < build backup volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"

@@ -4,7 +4,6 @@ mod api_port;
 pub(crate) mod generic_resources;
 pub(crate) mod hide_secret_args;
 mod hosts_toml;
-pub(crate) mod log_driver;
 mod registries;
 
 use std::collections::BTreeMap;
@@ -351,7 +350,7 @@ impl Arguments {
                 .context("invalid docker-socket")?,
             strict_mounts: self.strict_mounts || file.strict_mounts,
             default_ulimits: default_ulimits(&self.default_ulimits, &file.default_ulimits)?,
-            log_driver: log_driver::parse(
+            log_driver: log_driver(
                 self.log_driver.or(file.log_driver),
                 &self.log_opts,
                 file.log_opts,
@@ -394,6 +393,22 @@ fn default_ulimits(flags: &[String], file: &[String]) -> anyhow::Result<Vec<Ulim
     };
     let texts = if flags.is_empty() { file } else { flags };
     texts.iter().map(parse).collect::<anyhow::Result<_>>().context("invalid default-ulimits")
+}
+
+/// Builds the default log driver from `--log-driver`, the `--log-opt` flags and the `log-opts` table.
+fn log_driver(
+    name: Option<String>,
+    flags: &[String],
+    mut options: BTreeMap<String, String>,
+) -> anyhow::Result<LogDriver> {
+    for flag in flags {
+        let (name, value) =
+            flag.split_once('=').context("invalid --log-opt: expected NAME=VALUE")?;
+        options.insert(name.to_owned(), value.to_owned());
+    }
+    let built_in = LogDriver { name: "json-file".to_owned(), ..LogDriver::default() };
+    let own = LogDriver { name: name.unwrap_or_default(), options };
+    Ok(shoal_engine::effective_log_driver(&built_in, Some(&own))?)
 }
 
 fn build_memory(text: Option<String>) -> anyhow::Result<i64> {

@@ -9,24 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use parking_lot::Mutex;
-use shoal_image::ImageStore;
-use shoal_image::build::Builder;
-use shoal_ingress::{Ingress, IngressOptions};
+use shoal_engine::usage::UsageMonitor;
+use shoal_engine::{
+    BuildsApi, ClientTls, CommandRunner, ContainersApi, DockerSockets, ImagesApi, Node, NodeConfig,
+    PayloadLookup, Payloads, StandaloneContainers, StatsApi, Tasks, VolumeSteps, VolumesApi,
+    collect_garbage,
+};
 use shoal_manager::NodeInfo;
 use shoal_manager::ca::Credentials;
 use shoal_manager::keys::UnlockKey;
-use shoal_network::{Engine, EngineConfig, Protocol};
-use shoal_proto::v1::NodeWarnings;
+use shoal_network::{Engine, EngineConfig};
 use shoal_runtime::{Runtime, RuntimeConfig};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{
-    BuildsApi, ContainersApi, ImagesApi, LockApi, Router, StatsApi, UnlockAttempt, UserApi,
-    VolumesApi,
-};
+use crate::api::{LockApi, Router, UnlockAttempt, UserApi};
 use crate::cluster::address;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
@@ -34,16 +32,6 @@ use crate::cluster::role::{ManagerSetup, RoleHandle};
 use crate::config::Config;
 use crate::distribution::image_p2p;
 use crate::distribution::registry::Registry;
-use crate::engine::build::CommandRunner;
-use crate::engine::node::{
-    DockerSockets, HealthResults, IngressDrain, Lease, LogShipper, Node, NodeNetwork, Payloads,
-    PeerAddresses, Ports, Reports, Restarts, Shared, StateFiles, StatusStore, UsernsPolicy,
-    Volumes, WritableDirStore, disk, network_paths,
-};
-use crate::engine::ops::usage::UsageMonitor;
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::task::{Tasks, collect_garbage};
-use crate::engine::volume_steps::VolumeSteps;
 use crate::host::identity::Identity;
 use crate::host::{data_version, dir_lock, private_dirs, systemd};
 use crate::metrics::{self, Exporter};
@@ -97,14 +85,14 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     // Bind early, because tasks may pull from the cluster registry as soon as they resume.
     let own_registry = server::bind_socket(&config.run_dir.join(REGISTRY_SOCKET), Some("root"))?;
     let socket = server::bind_socket(&config.run_dir.join("shoal.sock"), config.group.as_deref())?;
-    let standalone = StandaloneContainers::open(node.clone(), role.clone())
+    let standalone = StandaloneContainers::open(node.clone(), manager_payload(role.clone()))
         .context("cannot read the container state files")?;
     let (attempts, mut attempted) = mpsc::channel(1);
     let (credentials_tx, credentials) = watch::channel(None);
     let containers = ContainersApi::new(standalone.clone());
     let commands = CommandRunner::new(standalone.clone(), config.build_memory);
     let builds = BuildsApi::new(node.clone(), commands.clone(), stop.clone());
-    let volume_steps = VolumeSteps::new(standalone.clone(), credentials.clone());
+    let volume_steps = VolumeSteps::new(standalone.clone(), client_tls(credentials.clone()));
     let (images, volumes) = (
         ImagesApi::new(standalone.clone()),
         VolumesApi::new(standalone.clone(), volume_steps.clone()),
@@ -142,7 +130,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     tasks.resume().await;
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     standalone.resume().await;
-    tokio::spawn(usage.clone().run());
+    usage.spawn();
     if let Some(listener) = metrics_listener {
         let exporter = Exporter::start(metrics::Sources {
             node: node.clone(),
@@ -169,9 +157,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     let docker_api = tokio::spawn(docker_api.serve(node.clone(), api.clone()));
     node.network.finish_recovery();
     systemd::notify_ready();
-    tokio::spawn(standalone.clone().run_manager_sync());
-    tokio::spawn(standalone.clone().watch_networks());
-    tokio::spawn(volume_steps.run());
+    standalone.spawn_cluster_sync();
+    volume_steps.spawn();
 
     let part = async {
         let membership =
@@ -217,6 +204,14 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     }
     node.log_shipper.shutdown().await;
     result
+}
+
+fn manager_payload(role: RoleHandle) -> PayloadLookup {
+    Box::new(move |id| role.payload(id))
+}
+
+fn client_tls(credentials: watch::Receiver<Option<Credentials>>) -> ClientTls {
+    Arc::new(move || Some(credentials.borrow().as_ref()?.current().client_config()))
 }
 
 /// Starts blob replication for the cluster registry and, if configured, its external listener.
@@ -320,13 +315,11 @@ async fn run_member(
     tracing::info!(node.id = %node.id, manager = role.raft_id().is_some(), "ready");
     let keeper =
         MembershipReconciler { dir: dir.clone(), credentials: credentials.clone(), managers, role };
+    let has_stuck_log = || role.has_stuck_log();
     tokio::select! {
         () = session::run(node.clone(), tasks, managers, &credentials, &dir) => {}
         () = keeper.run() => {}
-        () = disk::watch(node, role) => {}
-        () = disk::evict_images(node) => {}
-        () = network_paths::monitor(node) => {}
-        () = node.peer_addresses.run() => {}
+        () = node.monitor(&has_stuck_log) => {}
         () = role.wait_for_failure() => {}
     }
     // Exit, so that the service manager restarts the agent.
@@ -390,23 +383,6 @@ fn check_root() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn open_ingress(
-    config: &Config,
-    runtime: &Runtime,
-    warnings: watch::Sender<NodeWarnings>,
-) -> anyhow::Result<Ingress> {
-    let options = IngressOptions {
-        program: runtime.binary_path(),
-        run_dir: config.run_dir.join(INGRESS_DIR),
-        access_log: config.data_dir.join("ingress-access.log"),
-        port_owner: |port| shoal_network::port_owner(Protocol::Tcp, port),
-        report: Box::new(move |error| {
-            warnings.send_modify(|all| error.clone_into(&mut all.ingress))
-        }),
-    };
-    Ingress::open(options).await.context("cannot supervise the ingress proxy")
-}
-
 fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
     Payloads::open(config.run_dir.join("payloads")).context("cannot create the secrets tmpfs")
 }
@@ -440,7 +416,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
         load_classifier: shoal_runtime::load_classifier,
     })
     .await?;
-    crate::engine::container::dns_clients::restore(&runtime, &network).await;
+    shoal_engine::restore_dns_clients(&runtime, &network).await;
     Ok((runtime, network))
 }
 
@@ -454,93 +430,37 @@ async fn open_node(
     private_dirs::restrict_all(config)?;
     let (runtime, network) = open_host(config).await?;
     let registries = config.registry_config(config.run_dir.join(REGISTRY_SOCKET))?;
-    let images = ImageStore::open(&config.data_dir.join("images"), registries).await?;
-    let builder = Builder::new(images.clone()).await?;
-    let records = |name: &str, spare: &str| {
-        let spare = config.run_dir.join("records").join(spare);
-        StateFiles::open(config.data_dir.join(name), spare)
-            .with_context(|| format!("cannot use {}", config.data_dir.join(name).display()))
-    };
-    let statuses = StatusStore::open(records("agent", "agent")?, records("agent/tasks", "tasks")?)
-        .context("cannot read the tasks' statuses")?;
-    let subnet = config.data_dir.join("agent/subnet");
-    let fabric = NodeNetwork::open(network.clone(), &subnet).await?;
-    // Unlike build commands, registry requests are also blocked from the node-local network (SSRF).
-    let (is_isolated, own) =
-        (fabric.cluster_address_filter(), ipnet::IpNet::from(fabric.network().subnet));
-    images.set_isolated_addresses(move |address| is_isolated(address) || own.contains(&address));
-    let peer_addresses = PeerAddresses::open(config.data_dir.join("agent/hosts"));
-    peer_addresses.resolve_own(&advertised.borrow());
-    crate::engine::backup::remove_leftovers(&config.data_dir);
-    let written = WritableDirStore::open(
-        config.data_dir.join("agent/written.list"),
-        config.run_dir.join(shoal_files::writable_dirs::FILE),
-        ["images", "files", "copies", "logs", "containers"]
-            .map(|name| config.data_dir.join(name))
-            .into_iter()
-            // With `--ipc host`, containers can write to /dev/shm without an explicit mount.
-            .chain([config.run_dir.clone(), "/dev/shm".into()]),
-    );
-    let mut ports = Ports::open(&statuses);
-    ports.reserve_for_agent(&network, config, listen).await;
-    let warnings = watch::Sender::default();
-    let running = runtime.list()?;
-    let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
-    let ingress = open_ingress(config, &runtime, warnings.clone()).await?;
-    Ok(Node::new(Shared {
+    let node = Node::open(NodeConfig {
         id: identity.node,
         name: config.name.clone().unwrap_or_else(host::name),
         advertised,
-        peer_addresses,
-        peers: watch::Sender::default(),
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
+        ingress_dir: config.run_dir.join(INGRESS_DIR),
         runtime,
-        builder,
-        images,
         network,
-        fabric,
-        ingress,
-        ingress_drain: IngressDrain::default(),
+        registries,
+        payloads: open_payloads(config)?,
+        docker_sockets,
+        listen,
+        api_listen: config.api.listen,
+        metrics_listen: config.metrics_listen,
+        registry_listen: config.registry,
         generic_resources: config.generic_resources.clone(),
         labels: config.labels.clone(),
-        metrics_listen: config.metrics_listen,
-        userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
-            .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
-        ports,
-        volumes: Volumes::open(config.data_dir.join("volumes"))?,
-        volume_steps: watch::Sender::default(),
-        writable_dirs: written.context("cannot open the list of container-writable directories")?,
+        userns_remap: config.userns_remap.clone(),
         strict_mounts: config.strict_mounts,
         default_ulimits: config.default_ulimits.clone(),
         log_driver: config.log_driver.clone(),
-        log_shipper,
-        warnings,
-        payloads: open_payloads(config)?,
-        docker_sockets,
-        reports: Reports::default(),
-        events: Default::default(),
-        health_results: HealthResults::default(),
-        lease: Lease::default(),
-        statuses,
-        leader_client: Arc::default(),
-        cluster: watch::Sender::default(),
-        network_error: watch::Sender::default(),
-        unschedulable_reason: watch::Sender::default(),
-        restarts: Restarts::default(),
-        leaving: Mutex::default(),
-    }))
+    });
+    node.await
 }
 
 fn node_info(config: &Config, node: &Node, listen: SocketAddr) -> NodeInfo {
     NodeInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         name: node.name.clone(),
-        description: host::describe(
-            &config.generic_resources,
-            &config.labels,
-            &config.log_driver.name,
-        ),
+        description: node.describe(),
         data_dir: config.data_dir.display().to_string(),
         listen_address: listen.to_string(),
         cgroups: node.runtime.cgroup_mode().to_string(),

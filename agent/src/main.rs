@@ -5,7 +5,6 @@ mod cluster;
 mod config;
 mod daemon;
 mod distribution;
-mod engine;
 mod host;
 mod metrics;
 mod server;

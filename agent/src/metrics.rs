@@ -2,7 +2,7 @@
 //!
 //! Each scrape is built from a fresh snapshot, so the series of a removed object disappear with it.
 //! Every node exports its own metrics, and only the leader exports those of the cluster. May depend
-//! on `engine` and `cluster`.
+//! on `cluster`.
 
 mod api_calls;
 mod cluster;
@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use shoal_engine::Node;
+use shoal_engine::usage::UsageMonitor;
 use shoal_manager::ca::Credentials;
 use tokio::sync::{Mutex, watch};
 
@@ -23,8 +25,6 @@ pub(crate) use self::api_calls::ApiCalls;
 use self::node::NodeSnapshot;
 use self::task_events::TaskEvents;
 use crate::cluster::role::RoleHandle;
-use crate::engine::node::Node;
-use crate::engine::ops::usage::UsageMonitor;
 
 /// How long scrapes share a response. Limits the CPU time that a flood of scrapes can use.
 const CACHE_INTERVAL: Duration = Duration::from_millis(500);

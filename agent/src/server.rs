@@ -24,6 +24,7 @@ use anyhow::{Context as _, bail};
 use futures_util::stream::{BoxStream, StreamExt as _};
 use http::{Request, Response};
 use shoal_deploy::upload::ProjectService;
+use shoal_engine::{BuildsApi, ContainersApi, ImagesApi, StatsApi, VolumesApi};
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
@@ -48,10 +49,7 @@ use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
-use crate::api::{
-    BuildsApi, ContainersApi, DetachedCalls, ImagesApi, LockApi, StatsApi, UserApi, VolumesApi,
-    local_user,
-};
+use crate::api::{DetachedCalls, LockApi, UserApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
 use crate::distribution::image_p2p::BlobServer;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, bail};
 use shoal_core::node::{REJOIN_HINT, RESET_HINT};
+use shoal_engine::{Node, Tasks};
 use shoal_manager::ca::Credentials;
 use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::api::time::std_duration;
@@ -29,8 +30,6 @@ use crate::cluster::is_removed;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::NodeDir;
 use crate::distribution::image_p2p;
-use crate::engine::node::Node;
-use crate::engine::task::Tasks;
 
 /// These timeouts are short enough to detect a lost leader and find the new one well within its
 /// grace period for nodes.
@@ -178,8 +177,7 @@ async fn run_session(
     conflicts.mark_changed();
     let mut encryption = node.network.encryption();
     let mut addresses = node.network.host_addresses();
-    let mut description =
-        crate::host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
+    let mut description = node.describe();
     description.volumes = volumes.borrow_and_update().clone();
     let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
     description.metrics_port = metrics.map_or(0, |address| address.port().into());

@@ -3,4 +3,4 @@
 mod run;
 mod ssh;
 
-pub(crate) use run::CommandRunner;
+pub use run::CommandRunner;

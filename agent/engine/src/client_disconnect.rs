@@ -4,18 +4,18 @@ use tokio_util::sync::CancellationToken;
 
 /// Handle for detecting that a request's client has disconnected.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Caller {
+pub struct Caller {
     disconnected: CancellationToken,
 }
 
 impl Caller {
     /// Creates a caller that counts as disconnected once `disconnected` is cancelled.
-    pub(crate) fn new(disconnected: CancellationToken) -> Self {
+    pub fn new(disconnected: CancellationToken) -> Self {
         Self { disconnected }
     }
 
     /// Waits until the client disconnects. Never returns otherwise.
-    pub(crate) async fn disconnected(&self) {
+    pub async fn disconnected(&self) {
         self.disconnected.cancelled().await;
     }
 

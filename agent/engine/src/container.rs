@@ -34,8 +34,9 @@ pub(crate) use mounts::{
 };
 pub(crate) use namespaces::{UnknownMode, namespaces};
 pub(crate) use remove::remove_layer;
+pub use runtime_request::short_id;
 pub(crate) use runtime_request::{
-    CreateParams, Sandbox, check, command, hostname, links, short_id, update_etc_files, uts_name,
+    CreateParams, Sandbox, check, command, hostname, links, update_etc_files, uts_name,
 };
 pub(crate) use start::{StartError, attach, blocking, may_run, start, state};
 pub(crate) use stop::{

@@ -1,13 +1,12 @@
-//! gRPC handlers for this node's containers, images, volumes and builds, and for unlocking.
+//! gRPC handlers for this node's containers, images, volumes and builds.
 //!
-//! Handlers translate between API messages and `engine` calls. They must not depend on `server`.
+//! Handlers translate between gRPC and `ops`. They know nothing about listeners or routing.
 
 pub(super) mod builds;
 pub(super) mod containers;
 pub(super) mod images;
 pub(super) mod stats;
 mod status;
-pub(super) mod unlock;
 mod volume_transfer;
 pub(super) mod volumes;
 
@@ -16,8 +15,8 @@ use futures_util::stream::BoxStream;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::engine::Caller;
-use crate::engine::ops::{OpError, OpStream};
+use crate::Caller;
+use crate::ops::{OpError, OpStream};
 
 type Reply<T> = Result<Response<T>, Status>;
 type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;

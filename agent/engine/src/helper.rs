@@ -23,7 +23,7 @@ use shoal_runtime::{
 use super::container::blocking;
 use super::node::Node;
 use super::task::release_run;
-use crate::host::identity::random_bits;
+use crate::host::random_bits;
 pub(crate) use host_files::find_program;
 
 /// Maximum number of processes and threads.

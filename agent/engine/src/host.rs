@@ -1,25 +1,19 @@
 //! Information about the host, read from the kernel and /etc.
 
-pub(crate) mod data_version;
-pub(crate) mod dir_lock;
-pub(crate) mod dir_permissions;
-pub(crate) mod heap;
-pub(crate) mod identity;
-pub(crate) mod logging;
 pub(crate) mod opaque_arc;
-pub(crate) mod private_dirs;
-pub(crate) mod systemd;
-pub(crate) mod user;
+pub mod user;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Read;
 
+use anyhow::Context;
 pub(crate) use shoal_files::kernel_file::read_lossy;
 use shoal_image::Platform;
 use shoal_proto::v1::{GenericResource, NodeDescription, Resources};
 
 /// Returns the hostname, or `localhost` if it is not set.
-pub(crate) fn name() -> String {
+pub fn name() -> String {
     nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok())
@@ -102,30 +96,22 @@ fn read_trimmed(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
-/// Minimum values for limits that all containers share and whose defaults are too low: AIO slots,
-/// inotify instances and epoll watches. The agent and the proxy stop serving if epoll watches run
-/// out. The memory used is charged to the container.
-const SYSCTL_MINIMUMS: [(&str, u64); 3] = [
-    ("/proc/sys/fs/aio-max-nr", 1 << 20),
-    ("/proc/sys/fs/inotify/max_user_instances", 8192),
-    ("/proc/sys/fs/epoll/max_user_watches", 1 << 30),
-];
-
-/// Raises the shared sysctl limits that are below their minimum.
-pub(crate) fn raise_sysctl_limits() {
-    for (path, minimum) in SYSCTL_MINIMUMS {
-        let now = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
-        if now.is_some_and(|now: u64| now < minimum)
-            && let Err(error) = fs::write(path, minimum.to_string())
-        {
-            tracing::warn!(path, %error, "cannot raise the sysctl to {minimum}; containers may exhaust this shared limit");
-        }
-    }
+/// Returns the kernel's boot ID, which changes on every boot.
+pub fn boot_id() -> String {
+    read_trimmed("/proc/sys/kernel/random/boot_id")
 }
 
-/// Returns the kernel's boot ID, which changes on every boot.
-pub(crate) fn boot_id() -> String {
-    read_trimmed("/proc/sys/kernel/random/boot_id")
+/// Returns random bits from the kernel.
+///
+/// # Errors
+///
+/// Returns an error if /dev/urandom cannot be read.
+pub fn random_bits() -> anyhow::Result<u128> {
+    let mut bytes = [0; 16];
+    fs::File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut bytes))
+        .context("cannot read /dev/urandom")?;
+    Ok(u128::from_le_bytes(bytes))
 }
 
 pub(crate) fn cpus() -> i64 {

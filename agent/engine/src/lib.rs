@@ -1,18 +1,40 @@
-//! The container engine: runs this node's service tasks, standalone containers and builds.
+//! The container engine: runs a node's service tasks, standalone containers and builds.
 //!
-//! May depend on `host`, `config` and `cluster`. Each submodule may use only those before it in
-//! this order: `node`, `container`, `task`, `standalone`, `helper`, `build`, `backup`,
-//! `volume_steps`, `ops`.
+//! The engine must not depend on the manager crates, so that it compiles beside them. The daemon
+//! passes what the engine needs from a manager as closures. `scripts/layers.py` lists the order in
+//! which the modules may use each other.
+//!
+//! An `async fn`, with everything that it awaits, is compiled in the crate that polls it. Public
+//! functions that reach much of the engine therefore return a boxed future or spawn their task.
 
-pub(crate) mod backup;
-pub(crate) mod build;
+mod backup;
+mod build;
 mod client_disconnect;
-pub(crate) mod container;
+mod container;
+mod grpc;
 mod helper;
-pub(crate) mod node;
-pub(crate) mod ops;
-pub(crate) mod standalone;
-pub(crate) mod task;
-pub(crate) mod volume_steps;
+pub mod host;
+mod log_driver;
+mod log_shipper;
+mod node;
+mod ops;
+mod standalone;
+mod task;
+mod volume;
+mod volume_steps;
 
-pub(crate) use client_disconnect::Caller;
+pub use build::CommandRunner;
+pub use client_disconnect::Caller;
+pub use container::dns_clients::restore as restore_dns_clients;
+pub use container::short_id;
+pub use grpc::builds::BuildsApi;
+pub use grpc::containers::ContainersApi;
+pub use grpc::images::ImagesApi;
+pub use grpc::stats::StatsApi;
+pub use grpc::volumes::VolumesApi;
+pub use log_driver::effective as effective_log_driver;
+pub use node::{DockerSockets, LeaderClient, Node, NodeConfig, Payloads};
+pub use ops::usage;
+pub use standalone::{PayloadLookup, StandaloneContainers, StandaloneError};
+pub use task::{Tasks, collect_garbage};
+pub use volume_steps::{ClientTls, VolumeSteps};

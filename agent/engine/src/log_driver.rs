@@ -1,13 +1,11 @@
-//! The node's default log driver, and how a container's own settings combine with it.
+//! Combines a container's log settings with the node's default log driver.
 
-use std::collections::BTreeMap;
-
-use anyhow::Context as _;
 use shoal_proto::spec::log::{self, LogConfigError};
 use shoal_proto::v1::LogDriver;
 
+/// An invalid log driver or option.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LogDriverError {
+pub enum LogDriverError {
     #[error(transparent)]
     Driver(#[from] LogConfigError),
     #[error("log option {name}: {error}")]
@@ -16,24 +14,9 @@ pub(crate) enum LogDriverError {
     Missing { driver: String, name: &'static str },
 }
 
-/// Builds the default from `--log-driver`, the `--log-opt` flags and the `log-opts` table.
-pub(super) fn parse(
-    name: Option<String>,
-    flags: &[String],
-    mut options: BTreeMap<String, String>,
-) -> anyhow::Result<LogDriver> {
-    for flag in flags {
-        let (name, value) =
-            flag.split_once('=').context("invalid --log-opt: expected NAME=VALUE")?;
-        options.insert(name.to_owned(), value.to_owned());
-    }
-    let built_in = LogDriver { name: "json-file".to_owned(), ..LogDriver::default() };
-    Ok(effective(&built_in, Some(&LogDriver { name: name.unwrap_or_default(), options }))?)
-}
-
 /// Returns a container's validated driver. As in Docker, it inherits the default's options unless
 /// it names another driver.
-pub(crate) fn effective(
+pub fn effective(
     default: &LogDriver,
     own: Option<&LogDriver>,
 ) -> Result<LogDriver, LogDriverError> {

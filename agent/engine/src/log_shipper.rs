@@ -38,13 +38,13 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The totals of one log driver since the agent started.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct LogCounters {
+pub struct LogCounters {
     /// Lines that were delivered.
-    pub(crate) shipped: u64,
+    pub shipped: u64,
     /// Lines that were deleted before their delivery, or that the collector rejected.
-    pub(crate) dropped: u64,
+    pub dropped: u64,
     /// Failed attempts to deliver.
-    pub(crate) failures: u64,
+    pub failures: u64,
 }
 
 /// The state of the container whose log is shipped.
@@ -78,7 +78,7 @@ struct State {
 
 /// Starts and stops the tasks that ship logs. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct LogShipper {
+pub struct LogShipper {
     /// The parent of the containers' log directories.
     root: PathBuf,
     state: Arc<Mutex<State>>,
@@ -142,14 +142,14 @@ impl LogShipper {
     }
 
     /// Returns the counters of each driver that has been used.
-    pub(crate) fn counters(&self) -> Vec<(&'static str, LogCounters)> {
+    pub fn counters(&self) -> Vec<(&'static str, LogCounters)> {
         let state = self.lock();
         let drivers = REMOTE_DRIVERS.into_iter();
         drivers.filter_map(|driver| Some((driver, *state.counters.get(driver)?))).collect()
     }
 
     /// Stops all tasks, after giving them a moment to finish a delivery and save their cursors.
-    pub(crate) async fn shutdown(&self) {
+    pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;

@@ -8,10 +8,10 @@ mod health_results;
 mod ingress_drain;
 mod leader_client;
 mod lease;
-mod log_shipper;
 mod manual_restarts;
 mod network;
 pub(crate) mod network_paths;
+mod open;
 mod peer_addresses;
 mod ports;
 pub(crate) mod registry_auth;
@@ -20,7 +20,6 @@ mod state_files;
 mod status_reports;
 mod task_status_store;
 pub(crate) mod userns;
-mod volume;
 mod writable_dirs;
 
 use std::collections::BTreeMap;
@@ -28,6 +27,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_image::ImageStore;
 use shoal_image::build::Builder;
@@ -35,59 +35,72 @@ use shoal_ingress::Ingress;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
-    GenericResource, LogDriver, NodeWarnings, Peer, Task, Ulimit, UnschedulableReason, VolumeStep,
+    GenericResource, LogDriver, NodeDescription, NodeWarnings, Peer, Task, Ulimit,
+    UnschedulableReason, VolumeStep,
 };
 use shoal_runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::host::opaque_arc::Handle;
+use crate::log_shipper::LogShipper;
+use crate::volume::Volumes;
 
 pub(crate) use cluster_view::ClusterView;
-pub(crate) use docker_sockets::DockerSockets;
+pub use docker_sockets::DockerSockets;
 pub(crate) use events::EventLog;
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
-pub(crate) use leader_client::{LeaderClient, LeaderError};
+pub use leader_client::LeaderClient;
+pub(crate) use leader_client::LeaderError;
 pub(crate) use lease::Lease;
-pub(crate) use log_shipper::{LogShipper, LogSource};
 pub(crate) use manual_restarts::Restarts;
 pub(crate) use network::{LocalNetwork, NodeNetwork};
+pub use open::NodeConfig;
 pub(crate) use peer_addresses::PeerAddresses;
 pub(crate) use ports::{PortError, Ports, Publisher, host_port, port};
-pub(crate) use secrets_configs::Payloads;
+pub use secrets_configs::Payloads;
 pub(crate) use state_files::StateFiles;
 pub(crate) use status_reports::{Reports, shorten};
 pub(crate) use task_status_store::StatusStore;
 pub(crate) use userns::UsernsPolicy;
-pub(crate) use volume::{Volume, VolumeError, Volumes, is_by_name};
 pub(crate) use writable_dirs::WritableDirStore;
 
 /// Handle to the node's shared state.
 #[derive(Clone)]
-pub(crate) struct Node {
+pub struct Node {
     shared: Handle<Shared>,
 }
 
-pub(crate) struct Shared {
-    pub(crate) id: NodeId,
-    pub(crate) name: String,
+/// The node's services and state, which [`Node`] dereferences to.
+pub struct Shared {
+    /// This node's ID.
+    pub id: NodeId,
+    /// The name from the agent's configuration, or the hostname.
+    pub name: String,
     /// The advertised address, as `HOST:PORT`.
-    pub(crate) advertised: watch::Receiver<String>,
-    pub(crate) peer_addresses: PeerAddresses,
+    pub advertised: watch::Receiver<String>,
+    /// The resolved addresses of other nodes.
+    pub peer_addresses: PeerAddresses,
     /// The cluster's nodes by ID, including this node.
     pub(crate) peers: watch::Sender<BTreeMap<String, Peer>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
-    pub(crate) runtime: Runtime,
-    pub(crate) images: ImageStore,
+    /// The container runtime.
+    pub runtime: Runtime,
+    /// The image store.
+    pub images: ImageStore,
     pub(crate) builder: Builder,
-    pub(crate) network: Engine,
-    pub(crate) fabric: NodeNetwork,
+    /// The network engine.
+    pub network: Engine,
+    /// The desired state of the cluster's networks and the node-local network.
+    pub fabric: NodeNetwork,
     /// The proxy of the HTTP(S) ingress.
     pub(crate) ingress: Ingress,
     pub(crate) ingress_drain: IngressDrain,
-    pub(crate) ports: Ports,
-    pub(crate) volumes: Volumes,
+    /// The allocated host ports.
+    pub ports: Ports,
+    /// The volumes on this node.
+    pub volumes: Volumes,
     /// Running volume operations by ID, or `None` until a manager has sent them.
     pub(crate) volume_steps: watch::Sender<Option<BTreeMap<String, VolumeStep>>>,
     pub(crate) writable_dirs: WritableDirStore,
@@ -97,30 +110,36 @@ pub(crate) struct Shared {
     pub(crate) default_ulimits: Vec<Ulimit>,
     /// Log driver for containers that do not name one.
     pub(crate) log_driver: LogDriver,
-    pub(crate) log_shipper: LogShipper,
+    /// Sends container logs to collectors.
+    pub log_shipper: LogShipper,
     /// Problems for which the managers raise alerts.
-    pub(crate) warnings: watch::Sender<NodeWarnings>,
-    pub(crate) payloads: Payloads,
+    pub warnings: watch::Sender<NodeWarnings>,
+    /// Secrets and configs, in memory.
+    pub payloads: Payloads,
     pub(crate) docker_sockets: DockerSockets,
     /// Generic resources from the agent's configuration.
     pub(crate) generic_resources: Vec<GenericResource>,
     /// Engine labels from the agent's configuration.
     pub(crate) labels: BTreeMap<String, String>,
     /// Address of the Prometheus endpoint, if it is enabled.
-    pub(crate) metrics_listen: Option<SocketAddr>,
+    pub metrics_listen: Option<SocketAddr>,
     pub(crate) userns: UsernsPolicy,
-    pub(crate) reports: Reports,
+    /// Task statuses that the session must send.
+    pub reports: Reports,
     pub(crate) events: Arc<EventLog>,
     pub(crate) health_results: HealthResults,
-    pub(crate) lease: Lease,
-    pub(crate) statuses: StatusStore,
-    pub(crate) leader_client: Arc<LeaderClient>,
+    /// The lease of fenced tasks.
+    pub lease: Lease,
+    /// The saved assignments and task statuses.
+    pub statuses: StatusStore,
+    /// Sends requests over the current session.
+    pub leader_client: Arc<LeaderClient>,
     /// The cluster's network state, published once it has been applied.
     pub(crate) cluster: watch::Sender<ClusterView>,
     /// Error that is impairing container connectivity, if any.
     pub(crate) network_error: watch::Sender<Option<String>>,
-    /// Why this node accepts no new tasks, or `None` if it accepts them. See [`disk`].
-    pub(crate) unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
+    /// Why this node accepts no new tasks, or `None` if it accepts them.
+    pub unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
     /// Tasks that are no longer assigned to this node but have not exited yet.
     pub(crate) leaving: Mutex<BTreeMap<String, Task>>,
@@ -132,8 +151,26 @@ impl Node {
         self.peer_addresses.address(&self.advertised.borrow())
     }
 
-    pub(crate) fn new(shared: Shared) -> Self {
-        Self { shared: Handle::new(shared) }
+    /// Describes this node, including the operator's resources and labels. The caller fills in
+    /// routes, volumes and trusted root CAs.
+    pub fn describe(&self) -> NodeDescription {
+        crate::host::describe(&self.generic_resources, &self.labels, &self.log_driver.name)
+    }
+
+    /// Monitors the disk and the paths to other nodes. Never returns. `has_stuck_log` reports
+    /// whether the local manager cannot write its Raft log.
+    pub fn monitor<'a>(
+        &'a self,
+        has_stuck_log: &'a (dyn Fn() -> bool + Sync),
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = disk::watch(self, has_stuck_log) => {}
+                () = disk::evict_images(&self.images) => {}
+                () = network_paths::monitor(self) => {}
+                () = self.peer_addresses.run() => {}
+            }
+        })
     }
 
     /// Locks the tasks that are no longer assigned to this node but have not exited yet.
@@ -147,7 +184,7 @@ impl Node {
     }
 
     /// Returns the path of a container's log file.
-    pub(crate) fn log_path(&self, task: &str) -> PathBuf {
+    pub fn log_path(&self, task: &str) -> PathBuf {
         self.log_dir(task).join("log")
     }
 

@@ -1,7 +1,7 @@
 //! The operations that clients perform on this node's containers, images, volumes and builds.
 //!
 //! Operations take and return API messages but are independent of the transport. They fail with
-//! [`OpError`], which `api::grpc` maps to a status. May depend on all other `engine` modules.
+//! [`OpError`], which `grpc` maps to a status.
 
 mod builds;
 mod containers;
@@ -9,7 +9,7 @@ mod directory_size;
 mod disk_usage;
 mod error;
 mod images;
-pub(crate) mod usage;
+pub mod usage;
 mod volumes;
 
 pub(crate) use builds::BuildOps;

@@ -28,7 +28,7 @@ use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Payload};
 use tokio::sync::watch;
 
 use exit::{RequestSequence, Run};
@@ -37,42 +37,63 @@ pub(crate) use network::{port_warning, shown_ports, unpublished_ports};
 pub(crate) use network_attachment::Attachment;
 use store::Store;
 
-use crate::cluster::role::RoleHandle;
-use crate::engine::container::UnknownMode;
-use crate::engine::node::{Node, StateFiles};
+use crate::container::UnknownMode;
 use crate::host::opaque_arc::Handle;
+use crate::node::{Node, StateFiles};
 
 /// An error from a standalone container operation. The variants map to gRPC status codes.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StandaloneError {
+pub enum StandaloneError {
+    /// No container has this name or ID.
     #[error("no such container: {0}")]
     Missing(String),
+    /// The image is not on this node.
     #[error("{message}")]
-    ImageNotFound { name: String, message: String },
+    ImageNotFound {
+        /// The image name.
+        name: String,
+        /// The message for the user.
+        message: String,
+    },
+    /// Another container has the name.
     #[error("{message}")]
-    NameInUse { name: String, id: String, message: String },
+    NameInUse {
+        /// The requested name.
+        name: String,
+        /// The ID of the other container.
+        id: String,
+        /// The message for the user.
+        message: String,
+    },
+    /// The operation needs a running container.
     #[error("container {0} is not running")]
     NotRunning(String),
+    /// The request is malformed.
     #[error("{0}")]
     Invalid(String),
+    /// A namespace mode is not supported.
     #[error(transparent)]
     Mode(#[from] UnknownMode),
+    /// The container's state does not allow the operation.
     #[error("{0}")]
     Conflict(String),
+    /// The request was valid, but carrying it out failed.
     #[error("{0}")]
     Failed(String),
 }
 
+/// Looks up a secret or config by ID in the local manager's store. Returns `None` on a worker.
+pub type PayloadLookup = Box<dyn Fn(&str) -> Option<Payload> + Send + Sync>;
+
 /// The node's standalone containers. Clones share state.
 #[derive(Clone)]
-pub(crate) struct StandaloneContainers {
+pub struct StandaloneContainers {
     shared: Handle<Shared>,
 }
 
 struct Shared {
     node: Node,
-    /// This node's role, for access to the local manager.
-    role: RoleHandle,
+    manager_payload: PayloadLookup,
     store: Store,
     list: Mutex<BTreeMap<String, Arc<StandaloneContainer>>>,
     /// IDs of containers whose records are unreadable.
@@ -90,7 +111,7 @@ struct Shared {
 }
 
 /// A standalone container.
-pub(crate) struct StandaloneContainer {
+pub struct StandaloneContainer {
     pub(crate) id: String,
     record: Mutex<ContainerRecord>,
     /// Whether the record has been deleted. The lock is held while the record is saved.
@@ -204,7 +225,7 @@ impl StandaloneContainer {
 
 impl StandaloneContainers {
     /// Loads the container records from disk.
-    pub(crate) fn open(node: Node, role: RoleHandle) -> std::io::Result<Self> {
+    pub fn open(node: Node, manager_payload: PayloadLookup) -> std::io::Result<Self> {
         let fallback = node.run_dir.join("records/containers");
         let has_booted = !fallback.exists();
         let newest = StateFiles::open(node.data_dir.join("containers"), fallback)?;
@@ -226,7 +247,7 @@ impl StandaloneContainers {
         }
         let shared = Shared {
             node,
-            role,
+            manager_payload,
             store,
             list: Mutex::new(list),
             lost: loaded.lost,
@@ -239,7 +260,14 @@ impl StandaloneContainers {
         Ok(Self { shared: Handle::new(shared) })
     }
 
-    pub(crate) fn node(&self) -> &Node {
+    /// Starts the tasks that report containers to the managers and follow the cluster's networks.
+    pub fn spawn_cluster_sync(&self) {
+        tokio::spawn(self.clone().run_manager_sync());
+        tokio::spawn(self.clone().watch_networks());
+    }
+
+    /// Returns the node that the containers run on.
+    pub fn node(&self) -> &Node {
         &self.shared.node
     }
 
@@ -248,31 +276,31 @@ impl StandaloneContainers {
     }
 
     /// Returns the IDs of all containers, including those with unreadable records.
-    pub(crate) fn ids(&self) -> Vec<String> {
+    pub fn ids(&self) -> Vec<String> {
         let all = self.all().into_iter().map(|container| container.id.clone());
         all.chain(self.shared.lost.iter().cloned()).collect()
     }
 
     /// Returns the IDs of the containers that may be running.
-    pub(crate) fn running_ids(&self) -> Vec<String> {
+    pub fn running_ids(&self) -> Vec<String> {
         let all = self.all().into_iter().filter(|container| container.may_run());
         all.map(|container| container.id.clone()).chain(self.shared.lost.iter().cloned()).collect()
     }
 
     /// Returns whether no container is up.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.all().iter().all(|container| !container.is_up())
     }
 
     /// Looks up a container by exact name or ID.
-    pub(crate) fn find_exact(&self, text: &str) -> Option<Arc<StandaloneContainer>> {
+    pub fn find_exact(&self, text: &str) -> Option<Arc<StandaloneContainer>> {
         let text = text.trim_start_matches('/');
         let by_id = lock(&self.shared.list).get(shoal_proto::native_id(text)).cloned();
         by_id.or_else(|| self.all().into_iter().find(|one| one.name() == text))
     }
 
     /// Looks up a container by name, ID or unique ID prefix.
-    pub(crate) fn find(&self, text: &str) -> Result<Arc<StandaloneContainer>, StandaloneError> {
+    pub fn find(&self, text: &str) -> Result<Arc<StandaloneContainer>, StandaloneError> {
         if let Some(found) = self.find_exact(text) {
             return Ok(found);
         }

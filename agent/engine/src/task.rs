@@ -20,20 +20,22 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use shoal_core::lookup::{self, LookupError, TaskNames};
+use futures_util::future::BoxFuture;
+use shoal_proto::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 pub(crate) use assignments::{Assigned, mtu};
-pub(crate) use cleanup::{collect_garbage, purge_files, release_run};
+pub use cleanup::collect_garbage;
+pub(crate) use cleanup::{purge_files, release_run};
 pub(crate) use container::{effective_spec, labels, name, settings};
 pub(crate) use events::emit_event;
 pub(crate) use stop::stop_manually;
 pub(crate) use template::expand_templates;
 
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Looks up a local task by container name or full ID.
 ///
@@ -87,7 +89,7 @@ pub(crate) fn tasks_in(assignments: &Assignments) -> impl Iterator<Item = &Task>
 }
 
 /// The node's assignments and task workers.
-pub(crate) struct Tasks {
+pub struct Tasks {
     node: Node,
     assigned: Assigned,
     workers: BTreeMap<String, Worker>,
@@ -106,12 +108,13 @@ impl Worker {
 }
 
 impl Tasks {
-    pub(crate) fn new(node: Node) -> Self {
+    /// Creates an empty set of tasks. See [`Self::resume`].
+    pub fn new(node: Node) -> Self {
         Self { node, assigned: Assigned::default(), workers: BTreeMap::new() }
     }
 
     /// Resumes the assignments saved by the previous run.
-    pub(crate) async fn resume(&mut self) {
+    pub async fn resume(&mut self) {
         let saved = self.node.statuses.assignments();
         if !saved.changes.is_empty() {
             self.apply(vec![Assignments::clone(&saved)]).await;
@@ -120,7 +123,11 @@ impl Tasks {
 
     /// Applies assignments from a manager. The network is updated first, so that no task starts
     /// without its rules and no endpoint stops while it still gets traffic.
-    pub(crate) async fn apply(&mut self, assignments: Vec<Assignments>) {
+    pub fn apply(&mut self, assignments: Vec<Assignments>) -> BoxFuture<'_, ()> {
+        Box::pin(self.reconcile(assignments))
+    }
+
+    async fn reconcile(&mut self, assignments: Vec<Assignments>) {
         let (epoch, was_encrypted) = (self.assigned.epoch(), self.assigned.is_encrypted());
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
         assignments.into_iter().for_each(|one| self.assigned.update(one));
@@ -261,21 +268,23 @@ impl Tasks {
 
     /// Stops all task containers for a host shutdown. The managers handle their slots as after a
     /// crash.
-    pub(crate) async fn stop_all(&self) {
-        let mut stops = JoinSet::new();
-        for worker in self.running() {
-            worker.handle.abort();
-            let (node, task) = (self.node.clone(), worker.task.clone());
-            stops.spawn(async move { stop::stop(&node, &task, None, None).await });
-        }
-        while stops.join_next().await.is_some() {}
+    pub fn stop_all(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut stops = JoinSet::new();
+            for worker in self.running() {
+                worker.handle.abort();
+                let (node, task) = (self.node.clone(), worker.task.clone());
+                stops.spawn(async move { stop::stop(&node, &task, None, None).await });
+            }
+            while stops.join_next().await.is_some() {}
+        })
     }
 
     /// Returns the longest time that stopping any running task can take.
-    pub(crate) fn max_stop_duration(&self) -> Duration {
+    pub fn max_stop_duration(&self) -> Duration {
         let specs =
             self.running().filter_map(|worker| worker.task.spec.as_ref()?.container.as_ref());
-        specs.map(crate::engine::container::max_stop_duration).max().unwrap_or_default()
+        specs.map(crate::container::max_stop_duration).max().unwrap_or_default()
     }
 
     fn running(&self) -> impl Iterator<Item = &Worker> {
@@ -283,12 +292,12 @@ impl Tasks {
     }
 
     /// Returns whether all task workers have finished.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.running().next().is_none()
     }
 
     /// Returns the IDs of the saved tasks that may still have a container.
-    pub(crate) fn active_ids(&self) -> BTreeSet<String> {
+    pub fn active_ids(&self) -> BTreeSet<String> {
         let mut tasks = self.saved_ids();
         tasks.retain(|id| {
             let status = self.node.statuses.status(id).unwrap_or_default();
@@ -298,7 +307,7 @@ impl Tasks {
     }
 
     /// Returns the IDs of all tasks in the saved assignments.
-    pub(crate) fn saved_ids(&self) -> BTreeSet<String> {
+    pub fn saved_ids(&self) -> BTreeSet<String> {
         all(&self.node).into_iter().map(|task| task.id).collect()
     }
 }

@@ -42,7 +42,7 @@ const TRASH_PREFIX: &str = ".gone-";
 /// Subdirectory that holds a volume's data or serves as its mount point.
 const DATA_DIR: &str = "_data";
 
-pub(crate) struct Volumes {
+pub struct Volumes {
     dir: PathBuf,
     /// The named volumes and written host paths, as reported to the managers.
     inventory: watch::Sender<BTreeMap<String, VolumeCopy>>,
@@ -75,7 +75,7 @@ pub(crate) struct Volume {
 
 /// An error from using, creating or removing a volume.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum VolumeError {
+pub enum VolumeError {
     #[error(
         "invalid volume name {0:?}: expected a letter or digit followed by letters, digits, \
          \"_\", \".\" or \"-\", and not the format reserved for anonymous volumes"

@@ -19,20 +19,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
 use shoal_proto::v1::VolumeStep;
 use shoal_rpc::limit::quota::Quota;
-use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::ClientTlsConfig;
 
 pub(crate) use chunks::Chunks;
 pub(crate) use error::StepError;
 pub(crate) use job::Job;
 use job::OperationState;
 
-use crate::engine::node::Node;
-use crate::engine::standalone::StandaloneContainers;
+use crate::node::Node;
+use crate::standalone::StandaloneContainers;
 
 /// How long a request waits for its operation, of which the caller may have learned first.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,23 +40,25 @@ const MAX_READS: usize = 32;
 /// One peer's share of [`MAX_READS`].
 const MAX_READS_PER_NODE: usize = 8;
 
+/// Returns the current settings for connections to other nodes, or `None` without a certificate.
+pub type ClientTls = Arc<dyn Fn() -> Option<ClientTlsConfig> + Send + Sync>;
+
 /// The volume operations in which this node takes part. Clones share their state.
 #[derive(Clone)]
-pub(crate) struct VolumeSteps {
+pub struct VolumeSteps {
     standalone: StandaloneContainers,
-    credentials: watch::Receiver<Option<Credentials>>,
+    tls: ClientTls,
     /// State by operation ID.
     states: Arc<Mutex<BTreeMap<String, Arc<OperationState>>>>,
     reads: Quota<NodeId>,
 }
 
 impl VolumeSteps {
-    pub(crate) fn new(
-        standalone: StandaloneContainers,
-        credentials: watch::Receiver<Option<Credentials>>,
-    ) -> Self {
+    /// Deletes the previous run's backup leftovers. No step runs before [`Self::spawn`].
+    pub fn new(standalone: StandaloneContainers, tls: ClientTls) -> Self {
+        crate::backup::remove_leftovers(&standalone.node().data_dir);
         let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);
-        Self { standalone, credentials, states: Arc::default(), reads }
+        Self { standalone, tls, states: Arc::default(), reads }
     }
 
     fn node(&self) -> &Node {
@@ -73,7 +74,7 @@ impl VolumeSteps {
         let state = Arc::clone(self.states().entry(operation.id.clone()).or_default());
         Job {
             standalone: self.standalone.clone(),
-            credentials: self.credentials.clone(),
+            tls: Arc::clone(&self.tls),
             progress: Arc::clone(&state.progress),
             step,
             operation,
@@ -81,8 +82,12 @@ impl VolumeSteps {
         }
     }
 
-    /// Starts and cancels steps as the assignments change. Never returns.
-    pub(crate) async fn run(self) {
+    /// Starts the task that starts and cancels steps as the assignments change.
+    pub fn spawn(self) {
+        tokio::spawn(self.run());
+    }
+
+    async fn run(self) {
         let own = self.node().id.to_string();
         let mut assigned = self.node().volume_steps.subscribe();
         assigned.mark_changed();

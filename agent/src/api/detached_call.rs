@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use shoal_engine::Caller;
 use shoal_rpc::method::Method;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -14,8 +15,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 use tracing::Instrument as _;
-
-use crate::engine::Caller;
 
 /// A service whose calls outlive their clients.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
+use shoal_engine::StandaloneContainers;
 use shoal_manager::ca::Credentials;
 use shoal_rpc::client::TARGET_NODE_KEY;
 use shoal_rpc::method::{Method, Route};
@@ -26,7 +27,6 @@ use self::control::Control;
 use self::fan_out::FanOut;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::RoleHandle;
-use crate::engine::standalone::StandaloneContainers;
 
 /// Sends a user's request, which must already be authorized, where the method table says.
 #[derive(Clone)]

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::task::Tasks;
+use shoal_engine::{StandaloneContainers, Tasks};
+
 use crate::host::systemd;
 
 /// Time added to the longest grace period, for killed containers to exit.

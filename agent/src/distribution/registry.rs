@@ -29,6 +29,7 @@ use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
+use shoal_engine::Node;
 use shoal_image::RegistryBlobs;
 use shoal_manager::ca::Credentials;
 use shoal_proto::NodeId;
@@ -38,7 +39,6 @@ use tonic::transport::Channel;
 
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};
-use crate::engine::node::Node;
 use error::RegistryError;
 use route::Route;
 use uploads::Uploads;

@@ -1,10 +1,10 @@
 //! The node's permanent identity, created at its first start.
 
 use std::fs;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use shoal_engine::host::random_bits;
 use shoal_proto::NodeId;
 
 /// The node ID and cluster ID.
@@ -58,12 +58,4 @@ impl Identity {
         shoal_files::atomic::write(&path, text)
             .with_context(|| format!("cannot write {}", path.display()))
     }
-}
-
-pub(crate) fn random_bits() -> anyhow::Result<u128> {
-    let mut bytes = [0; 16];
-    fs::File::open("/dev/urandom")
-        .and_then(|mut file| file.read_exact(&mut bytes))
-        .context("cannot read /dev/urandom")?;
-    Ok(u128::from_le_bytes(bytes))
 }

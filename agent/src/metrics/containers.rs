@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
+use shoal_engine::usage::ContainerSample;
+
 use super::page::Page;
-use crate::engine::ops::usage::ContainerSample;
 
 /// The name, help text and value of a metric.
 type Definition = (&'static str, &'static str, fn(&ContainerSample) -> f64);

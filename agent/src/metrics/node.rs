@@ -5,6 +5,8 @@ use std::time::SystemTime;
 
 use prometheus_client::encoding::NoLabelSet;
 use prometheus_client::metrics::MetricType;
+use shoal_engine::Node;
+use shoal_engine::usage::{HostSample, Sample};
 use shoal_ingress::proxy::{LATENCY_BUCKETS, RouteStats};
 use shoal_manager::raft::Raft;
 use shoal_network::DnsCounters;
@@ -12,8 +14,6 @@ use shoal_proto::api::time::timestamp;
 
 use super::page::Page;
 use super::{ApiCalls, containers};
-use crate::engine::node::Node;
-use crate::engine::ops::usage::{HostSample, Sample};
 
 const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 

@@ -6,6 +6,7 @@ mod symlink;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_engine::{DockerSockets, Node, short_id};
 use shoal_proto::spec::docker_socket::FILE_NAME;
 use shoal_proto::v1::{Author, UserRole};
 use shoal_rpc::auth::{LOCAL_ADDRESS, Principal, User};
@@ -17,8 +18,6 @@ use tokio::task::JoinSet;
 use self::symlink::SocketSymlink;
 use crate::api::UserApi;
 use crate::config::Config;
-use crate::engine::container::{blocking, short_id};
-use crate::engine::node::{DockerSockets, Node};
 
 /// Delay before asking an unresponsive shim for its socket again.
 const SHIM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -127,7 +126,7 @@ async fn serve_container(node: Node, api: UserApi, id: String) {
 
 async fn held_listener(node: &Node, id: &str) -> anyhow::Result<UnixListener> {
     let (runtime, id) = (node.runtime.clone(), id.to_owned());
-    let listener = blocking(move || runtime.held_socket(&id)).await?;
+    let listener = tokio::task::spawn_blocking(move || runtime.held_socket(&id)).await??;
     listener.set_nonblocking(true)?;
     Ok(UnixListener::from_std(listener)?)
 }

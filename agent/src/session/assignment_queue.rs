@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
+use shoal_engine::Tasks;
 use shoal_proto::v1::Assignments;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
-
-use crate::engine::task::Tasks;
 
 /// Channel for the sequence number of a session's last applied assignments.
 pub(super) type AppliedSequence = watch::Sender<u64>;

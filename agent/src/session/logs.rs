@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, SystemTime};
 
+use shoal_engine::Node;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogOptions, LogStream, LogSubscription, PublishLogsRequest};
@@ -12,8 +13,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::engine::node::Node;
 
 /// Maximum number of entries per message.
 const MAX_BATCH_ENTRIES: usize = 200;

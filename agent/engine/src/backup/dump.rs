@@ -8,9 +8,9 @@ use shoal_runtime::{ConsoleEvent, ExecMode, ExecRequest};
 use tokio::io::AsyncWriteExt;
 
 use super::BackupError;
-use crate::engine::container::health::failure;
-use crate::engine::node::Node;
-use crate::engine::task;
+use crate::container::health::failure;
+use crate::node::Node;
+use crate::task;
 
 /// Maximum bytes to keep from the end of the command's standard error.
 const MAX_ERROR_BYTES: usize = 1024;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::secrets::ALLOWED_VARIABLES;
-use crate::engine::helper::HelperError;
+use crate::helper::HelperError;
 
 /// Why a backup, a restore or a listing of snapshots failed.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::BackupError;
 use super::restic::Restic;
-use crate::engine::helper;
+use crate::helper;
 use crate::host;
 
 /// The command that prints the IDs of all locks.

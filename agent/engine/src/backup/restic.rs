@@ -10,8 +10,8 @@ use shoal_runtime::ConsoleEvent;
 
 use super::scratch::Scratch;
 use super::{BackupError, locks, secrets};
-use crate::engine::helper::{self, HelperCommand, HelperError, HelperProcess, MountAccess};
-use crate::engine::node::Node;
+use crate::helper::{self, HelperCommand, HelperError, HelperProcess, MountAccess};
+use crate::node::Node;
 
 /// The capabilities to read and create any file. `DAC_READ_SEARCH` is absent because
 /// open_by_handle_at(2) would reach files outside the container.

@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ssh::Relays;
-use crate::engine::container::{self, CreateParams, Sandbox, StartError};
-use crate::engine::node::Node;
-use crate::engine::standalone::StandaloneContainers;
-use crate::host::identity::random_bits;
+use crate::container::{self, CreateParams, Sandbox, StartError};
+use crate::host::random_bits;
+use crate::node::Node;
+use crate::standalone::StandaloneContainers;
 
 /// Default hostname of build containers. Fixed, so that build output is reproducible.
 const HOSTNAME: &str = "build";
@@ -40,7 +40,7 @@ fn hostname(command: &Command) -> &str {
 
 /// Runner for build commands. Clones share state.
 #[derive(Clone)]
-pub(crate) struct CommandRunner {
+pub struct CommandRunner {
     standalone: StandaloneContainers,
     /// Running commands and their cleanup, which continues after a build is canceled.
     in_flight: TaskTracker,
@@ -49,12 +49,13 @@ pub(crate) struct CommandRunner {
 }
 
 impl CommandRunner {
-    pub(crate) fn new(standalone: StandaloneContainers, memory_limit: i64) -> Self {
+    /// Creates a runner whose commands get `memory_limit` bytes each, or no limit if it is 0.
+    pub fn new(standalone: StandaloneContainers, memory_limit: i64) -> Self {
         Self { standalone, in_flight: TaskTracker::new(), memory_limit }
     }
 
     /// Waits until all commands have been cleaned up. No new commands may be started.
-    pub(crate) async fn finish(&self) {
+    pub async fn finish(&self) {
         self.in_flight.close();
         self.in_flight.wait().await;
     }
@@ -249,7 +250,7 @@ impl Runner for CommandRunner {
 }
 
 async fn release(standalone: &StandaloneContainers, id: &str) {
-    crate::engine::task::release_run(standalone.node(), id).await;
+    crate::task::release_run(standalone.node(), id).await;
     remove_dir(&standalone.node().log_dir(id));
     standalone.release_address(id).await;
 }

@@ -4,13 +4,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use shoal_network::{Engine, NetworkError};
 use shoal_runtime::security::capability;
 use shoal_runtime::{Namespace, Runtime, RuntimeError};
 
 use super::runtime_request::{self, CreateParams};
 use super::start::blocking;
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// How long unresponsive shims may delay the agent's start, and the pause before asking one again.
 const SHIM_WAIT: Duration = Duration::from_secs(2);
@@ -64,15 +65,17 @@ async fn find_owner(
     Ok(tokio::task::block_in_place(|| attached.into_iter().find(is_owner)))
 }
 
-/// Registers the namespaces of the previous run again.
-pub(crate) async fn restore(runtime: &Runtime, network: &Engine) {
-    let spawn = |id| tokio::spawn(restore_one(runtime.clone(), network.clone(), id));
-    let tasks: Vec<_> = network.dns_clients().await.into_iter().map(spawn).collect();
-    let deadline = tokio::time::Instant::now() + SHIM_WAIT;
-    for task in tasks {
-        // A slow task continues in the background.
-        let _ = tokio::time::timeout_at(deadline, task).await;
-    }
+/// Registers the network namespaces of the previous run with the DNS server again.
+pub fn restore<'a>(runtime: &'a Runtime, network: &'a Engine) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let spawn = |id| tokio::spawn(restore_one(runtime.clone(), network.clone(), id));
+        let tasks: Vec<_> = network.dns_clients().await.into_iter().map(spawn).collect();
+        let deadline = tokio::time::Instant::now() + SHIM_WAIT;
+        for task in tasks {
+            // A slow task continues in the background.
+            let _ = tokio::time::timeout_at(deadline, task).await;
+        }
+    })
 }
 
 async fn restore_one(runtime: Runtime, network: Engine, id: String) {

@@ -7,7 +7,7 @@ use oci_spec::runtime::Mount as OciMount;
 use shoal_proto::v1::{Mount, UserRole};
 use shoal_runtime::{HeldSocket, IdRange, Rootfs, spec};
 
-use crate::engine::node::{DockerSockets, Node};
+use crate::node::{DockerSockets, Node};
 
 /// A container's mounts of the Docker socket.
 pub(super) struct SocketMounts {

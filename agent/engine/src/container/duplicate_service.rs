@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::runtime_request::CreateParams;
 use super::start::may_run;
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// The file in [`Node::files_dir`] that holds a container's [`ServiceInstance`].
 const FILE: &str = "compose-service";

@@ -11,7 +11,7 @@ use shoal_runtime::ExecRequest;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::engine::node::Node;
+use crate::node::Node;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);

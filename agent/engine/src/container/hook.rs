@@ -9,7 +9,7 @@ use shoal_runtime::{ExecRequest, ExecResult};
 use super::dns_clients;
 use super::health::failure;
 use super::start::blocking;
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Maximum bytes of hook output to keep.
 const MAX_OUTPUT: usize = 4096;

@@ -11,8 +11,9 @@ use shoal_proto::v1::{ContainerSpec, ImageLimit, Mount, MountType};
 use shoal_runtime::spec;
 
 use super::mounts::effective_mounts;
-use crate::engine::node::{Node, Volumes};
 use crate::host;
+use crate::node::Node;
+use crate::volume::Volumes;
 
 /// Length of a short image ID.
 const SHORT_ID_LEN: usize = 12;

@@ -7,8 +7,9 @@ use shoal_proto::v1::{ContainerSpec, LogDriver};
 use shoal_runtime::LogConfig;
 
 use super::CreateParams;
-use crate::config::log_driver::{self, LogDriverError};
-use crate::engine::node::{LogSource, Node};
+use crate::log_driver::{self, LogDriverError};
+use crate::log_shipper::LogSource;
+use crate::node::Node;
 
 /// Default maximum size of one log file in bytes.
 const MAX_SIZE: u64 = 20 << 20;

@@ -24,7 +24,8 @@ use shoal_runtime::spec;
 
 use super::mounts::{clean, uses_userns, volume};
 use super::secret_config_paths;
-use crate::engine::node::{Node, Volumes};
+use crate::node::Node;
+use crate::volume::Volumes;
 use untrusted_symlink::UntrustedSymlink;
 pub(crate) use untrusted_symlink::check_symlinks;
 

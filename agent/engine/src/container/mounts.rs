@@ -19,7 +19,8 @@ use shoal_runtime::{PopulateMode, Rootfs, StoppedFiles, VolumeFiles, spec};
 use super::docker_socket::SocketMounts;
 use super::mount_sources::{MountSources, normalize};
 use super::{image_mounts, secret_config_paths};
-use crate::engine::node::{Node, Volumes};
+use crate::node::Node;
+use crate::volume::Volumes;
 
 /// Removes `.` and `..` lexically, without resolving symlinks.
 pub(crate) fn clean(path: &Path) -> PathBuf {

@@ -7,7 +7,7 @@ use shoal_runtime::{Namespace, Namespaces};
 /// An unrecognized namespace mode.
 #[derive(Debug, thiserror::Error)]
 #[error("{what} mode {mode:?} is unknown; valid values: {known}")]
-pub(crate) struct UnknownMode {
+pub struct UnknownMode {
     what: &'static str,
     mode: String,
     known: &'static str,

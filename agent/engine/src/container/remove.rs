@@ -3,7 +3,7 @@
 use shoal_image::ImageError;
 
 use super::rootfs;
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Removes the writable layer, if any. Aborts running copies first, because they would keep writing
 /// to the container's volumes.

@@ -19,7 +19,7 @@ use super::docker_socket::SocketMounts;
 use super::mount_sources::MountSources;
 use super::namespaces::{UnknownMode, namespaces};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Docker's default sysctls for a private network namespace. They let unprivileged users bind low
 /// ports and use ping.
@@ -59,7 +59,7 @@ impl Sandbox {
 }
 
 /// Returns the 12-character short form of an ID.
-pub(crate) fn short_id(id: &str) -> String {
+pub fn short_id(id: &str) -> String {
     id.chars().take(12).collect()
 }
 

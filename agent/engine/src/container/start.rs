@@ -12,7 +12,7 @@ use shoal_runtime::{ContainerState, Namespace, RuntimeError};
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
 use super::{dns_clients, duplicate_service, image_mounts};
-use crate::engine::node::{Node, disk};
+use crate::node::{Node, disk};
 
 /// An error from starting a container. The caller must clean up.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use shoal_proto::v1::{ContainerSpec, Hook};
 
 use super::hook;
 use super::start::blocking;
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Default grace period, as in Docker.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);

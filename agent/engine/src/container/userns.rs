@@ -4,8 +4,8 @@ use shoal_proto::v1::{ContainerSpec, Mount, MountType};
 use shoal_runtime::{IdRange, Namespace, Namespaces};
 
 use super::mounts;
-use crate::engine::node::Node;
-use crate::engine::node::userns::select_block;
+use crate::node::Node;
+use crate::node::userns::select_block;
 
 /// Returns the host IDs that a container's users map to, or `None` if it uses the host's user
 /// namespace.

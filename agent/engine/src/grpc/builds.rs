@@ -6,18 +6,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Streaming};
 
 use super::{Reply, ResponseStream, client_pid, input, reply, reply_stream};
-use crate::engine::build::CommandRunner;
-use crate::engine::node::Node;
-use crate::engine::ops::BuildOps;
+use crate::build::CommandRunner;
+use crate::node::Node;
+use crate::ops::BuildOps;
 
-/// Serves [`BuildOps`] over gRPC.
+/// The `Builds` gRPC service.
 #[derive(Clone)]
-pub(crate) struct BuildsApi {
+pub struct BuildsApi {
     ops: BuildOps,
 }
 
 impl BuildsApi {
-    pub(crate) fn new(node: Node, commands: CommandRunner, stop: CancellationToken) -> Self {
+    /// Creates the service. Cancelling `stop` aborts all builds.
+    pub fn new(node: Node, commands: CommandRunner, stop: CancellationToken) -> Self {
         Self { ops: BuildOps::new(node, commands, stop) }
     }
 }

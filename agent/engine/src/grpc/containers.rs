@@ -5,16 +5,17 @@ use shoal_proto::v1::containers_server::Containers;
 use tonic::{Request, Streaming};
 
 use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
-use crate::engine::ops::{ContainerOps, disk_usage};
-use crate::engine::standalone::StandaloneContainers;
+use crate::ops::{ContainerOps, disk_usage};
+use crate::standalone::StandaloneContainers;
 
-/// Serves [`ContainerOps`] over gRPC.
-pub(crate) struct ContainersApi {
+/// The `Containers` gRPC service.
+pub struct ContainersApi {
     ops: ContainerOps,
 }
 
 impl ContainersApi {
-    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+    /// Creates the service.
+    pub fn new(standalone: StandaloneContainers) -> Self {
         Self { ops: ContainerOps::new(standalone) }
     }
 }

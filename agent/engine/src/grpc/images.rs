@@ -5,17 +5,18 @@ use shoal_proto::v1::images_server::Images;
 use tonic::{Request, Streaming};
 
 use super::{Reply, ResponseStream, caller_of, client_pid, input, reply, reply_stream};
-use crate::engine::ops::ImageOps;
-use crate::engine::standalone::StandaloneContainers;
+use crate::ops::ImageOps;
+use crate::standalone::StandaloneContainers;
 
-/// Serves [`ImageOps`] over gRPC.
+/// The `Images` gRPC service.
 #[derive(Clone)]
-pub(crate) struct ImagesApi {
+pub struct ImagesApi {
     ops: ImageOps,
 }
 
 impl ImagesApi {
-    pub(crate) fn new(standalone: StandaloneContainers) -> Self {
+    /// Creates the service.
+    pub fn new(standalone: StandaloneContainers) -> Self {
         Self { ops: ImageOps::new(standalone) }
     }
 }

@@ -1,18 +1,20 @@
-//! Handlers of the `Stats` service. They report this node's share; `route::fan_out` adds up the
-//! shares of all nodes.
+//! Handlers of the `Stats` service. They report this node's share; the daemon's router adds up
+//! the shares of all nodes.
 
 use shoal_proto::v1;
 use shoal_proto::v1::stats_server::Stats;
 use tonic::{Request, Response};
 
 use super::{Reply, reply};
-use crate::engine::node::{Node, network_paths};
-use crate::engine::ops::usage::UsageMonitor;
+use crate::node::{Node, network_paths};
+use crate::ops::usage::UsageMonitor;
 
 /// The `Stats` gRPC service.
-pub(crate) struct StatsApi {
-    pub(crate) usage: UsageMonitor,
-    pub(crate) node: Node,
+pub struct StatsApi {
+    /// The source of usage samples.
+    pub usage: UsageMonitor,
+    /// The node whose network paths are checked.
+    pub node: Node,
 }
 
 #[tonic::async_trait]

@@ -9,9 +9,9 @@ use shoal_proto::v1::ErrorReason::{InUse, NameInUse, NotFound, NotRunning, Pause
 use shoal_runtime::{ArchiveError, RuntimeError};
 use tonic::Status;
 
-use crate::engine::node::VolumeError;
-use crate::engine::ops::OpError;
-use crate::engine::standalone::StandaloneError;
+use crate::ops::OpError;
+use crate::standalone::StandaloneError;
+use crate::volume::VolumeError;
 
 impl From<OpError> for Status {
     fn from(error: OpError) -> Self {
@@ -59,6 +59,12 @@ impl From<OpError> for Status {
             OpError::Runtime(_) | OpError::Failed(_) => Self::unknown(message),
             OpError::Internal(_) | OpError::Join(_) => Self::internal(message),
         }
+    }
+}
+
+impl From<StandaloneError> for Status {
+    fn from(error: StandaloneError) -> Self {
+        OpError::from(error).into()
     }
 }
 

@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::volumes::VolumesApi;
 use super::{Reply, ResponseStream};
-use crate::engine::ops::OpError;
-use crate::engine::volume_steps::{Chunks, StepError};
+use crate::ops::OpError;
+use crate::volume_steps::{Chunks, StepError};
 
 /// Maximum number of calls per node that buffer their first message. Any node can start a call, and
 /// only that message shows whether it is allowed.

@@ -6,19 +6,20 @@ use tonic::{Request, Response, Streaming};
 
 use super::volume_transfer::{respond, split_header};
 use super::{Reply, ResponseStream, caller_of, reply};
-use crate::engine::ops::VolumeOps;
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::volume_steps::VolumeSteps;
+use crate::ops::VolumeOps;
+use crate::standalone::StandaloneContainers;
+use crate::volume_steps::VolumeSteps;
 
-/// Serves [`VolumeOps`] and the transfers of [`VolumeSteps`] over gRPC.
+/// The `Volumes` and `VolumeTransfer` gRPC services.
 #[derive(Clone)]
-pub(crate) struct VolumesApi {
+pub struct VolumesApi {
     ops: VolumeOps,
     pub(super) steps: VolumeSteps,
 }
 
 impl VolumesApi {
-    pub(crate) fn new(standalone: StandaloneContainers, steps: VolumeSteps) -> Self {
+    /// Creates the service.
+    pub fn new(standalone: StandaloneContainers, steps: VolumeSteps) -> Self {
         Self { ops: VolumeOps::new(standalone), steps }
     }
 }

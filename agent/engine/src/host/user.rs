@@ -8,7 +8,7 @@ use nix::unistd::{Uid, User};
 const UNSET_LOGIN_UID: u32 = u32::MAX;
 
 /// Returns the user name for a UID, or the UID itself if it is unknown.
-pub(crate) fn name(uid: u32) -> String {
+pub fn name(uid: u32) -> String {
     let text = super::read_lossy("/etc/passwd");
     let line = text.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
     line.and_then(|line| line.split(':').next()).map_or_else(|| uid.to_string(), str::to_owned)
@@ -30,7 +30,7 @@ pub(crate) fn can_log_in(user: &str) -> bool {
 
 /// Describes the user of a process. After sudo or su, the kernel's login UID is included, as in
 /// `alice as root`.
-pub(crate) fn of_process(uid: u32, pid: Option<i32>) -> String {
+pub fn of_process(uid: u32, pid: Option<i32>) -> String {
     let login = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/loginuid")).ok());
     let login =
         login.and_then(|text| text.trim().parse().ok()).filter(|login| *login != UNSET_LOGIN_UID);

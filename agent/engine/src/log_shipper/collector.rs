@@ -9,11 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustls::ClientConfig;
 use shoal_image::{ClientCertificate, RegistryError, TlsFiles};
 use shoal_proto::spec::log::{Address, LogConfigError, Scheme};
+use shoal_rpc::unverified_tls::AcceptAnyCertificate;
 use shoal_runtime::CursorReader;
 
 use super::socket::Socket;
 use super::{LogSource, fluentd, gelf, loki, syslog};
-use crate::cluster::membership::AcceptAnyCertificate;
 
 /// Encoded size in bytes at which a batch is complete.
 const MAX_BATCH_BYTES: usize = 128 << 10;

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
+use shoal_image::ImageStore;
 use shoal_proto::ByteSize;
 use shoal_proto::v1::{NodeCondition, UnschedulableReason};
 
 use super::Node;
-use crate::cluster::role::RoleHandle;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Free bytes below which the disk counts as full, since even a small image or a task's state may
@@ -25,13 +25,13 @@ const WARNING_PERCENT: u64 = 90;
 const WARNING_RESET_PERCENT: u64 = 88;
 
 /// Updates the node's unschedulable reason from the state of the disk. Never returns.
-pub(crate) async fn watch(node: &Node, role: &RoleHandle) {
+pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)) {
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     loop {
         check.tick().await;
         update_warning(node);
         let was_full = node.unschedulable_reason.borrow().is_some();
-        let now = match role.has_stuck_log() {
+        let now = match has_stuck_log() {
             true => Some(NodeCondition::RaftLogUnwritable.with_message(format!(
                 "cannot write to {}; free space or repair the disk",
                 node.data_dir.display()
@@ -80,12 +80,12 @@ fn update_warning(node: &Node) {
 }
 
 /// Evicts unused images before the disk fills up. Never returns.
-pub(crate) async fn evict_images(node: &Node) {
+pub(crate) async fn evict_images(images: &ImageStore) {
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         check.tick().await;
-        if let Err(error) = node.images.reclaim_space().await {
+        if let Err(error) = images.reclaim_space().await {
             tracing::debug!(%error, "cannot free disk space by removing images");
         }
     }

@@ -6,14 +6,14 @@ use shoal_proto::v1::{Mount, MountType, UserRole};
 use tokio::sync::mpsc;
 
 /// The node's settings for mounts of the Docker socket.
-pub(crate) struct DockerSockets {
+pub struct DockerSockets {
     /// The paths at which this agent serves the Docker API. Clients such as testcontainers mount
     /// the path in their `DOCKER_HOST`.
-    pub(crate) host_paths: Vec<PathBuf>,
+    pub host_paths: Vec<PathBuf>,
     /// GID of the group that may use the sockets.
-    pub(crate) group: u32,
+    pub group: u32,
     /// Receives the ID of each container that was created with a socket.
-    pub(crate) created: mpsc::UnboundedSender<String>,
+    pub created: mpsc::UnboundedSender<String>,
 }
 
 impl DockerSockets {
@@ -25,7 +25,7 @@ impl DockerSockets {
     }
 
     /// Returns the file name of a container's socket, from which a restarted agent learns the role.
-    pub(crate) fn file_name(role: UserRole) -> String {
+    pub fn file_name(role: UserRole) -> String {
         format!("docker-{role}.sock")
     }
 }

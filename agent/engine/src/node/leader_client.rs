@@ -27,13 +27,14 @@ pub(crate) enum LeaderError {
     Failed(String),
 }
 
+/// Sends requests to the leader while the node has a session.
 #[derive(Default)]
-pub(crate) struct LeaderClient {
+pub struct LeaderClient {
     channel: watch::Sender<Option<Channel>>,
 }
 
 /// Guard that keeps the uplink available until it is dropped.
-pub(crate) struct UplinkGuard<'a>(&'a LeaderClient);
+pub struct UplinkGuard<'a>(&'a LeaderClient);
 
 impl Drop for UplinkGuard<'_> {
     fn drop(&mut self) {
@@ -43,13 +44,13 @@ impl Drop for UplinkGuard<'_> {
 
 impl LeaderClient {
     /// Makes a new session's channel available for requests.
-    pub(crate) fn open(&self, channel: Channel) -> UplinkGuard<'_> {
+    pub fn open(&self, channel: Channel) -> UplinkGuard<'_> {
         self.channel.send_replace(Some(channel));
         UplinkGuard(self)
     }
 
     /// Returns a client for the leader, or `None` if there is no session within `wait`.
-    pub(crate) async fn leader(&self, wait: Duration) -> Option<DispatcherClient<Channel>> {
+    pub async fn leader(&self, wait: Duration) -> Option<DispatcherClient<Channel>> {
         let mut channels = self.channel.subscribe();
         let channel = timeout(wait, channels.wait_for(Option::is_some)).await;
         channel.ok()?.ok()?.clone().map(DispatcherClient::new)

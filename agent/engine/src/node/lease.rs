@@ -13,7 +13,7 @@ const MAX_PENDING_HEARTBEATS: usize = 16;
 
 /// The node's lease.
 #[derive(Debug, Default)]
-pub(crate) struct Lease {
+pub struct Lease {
     state: Mutex<State>,
     until: watch::Sender<Option<Duration>>,
 }
@@ -34,15 +34,17 @@ impl Lease {
     }
 
     /// Starts a new session, discarding the previous session's pending heartbeats.
-    pub(crate) fn start_session(&self) {
+    pub fn start_session(&self) {
         self.change(|state| state.sent.clear());
     }
 
-    pub(crate) fn set_length(&self, length: Option<Duration>) {
+    /// Sets the length of future leases.
+    pub fn set_length(&self, length: Option<Duration>) {
         self.change(|state| state.length = length);
     }
 
-    pub(crate) fn sent(&self, number: u64, now: Duration) {
+    /// Records the uptime at which a heartbeat was sent.
+    pub fn sent(&self, number: u64, now: Duration) {
         self.change(|state| {
             state.sent.insert(number, now);
             while state.sent.len() > MAX_PENDING_HEARTBEATS {
@@ -51,7 +53,8 @@ impl Lease {
         });
     }
 
-    pub(crate) fn acknowledge(&self, number: u64) {
+    /// Extends the lease from the time at which the acknowledged heartbeat was sent.
+    pub fn acknowledge(&self, number: u64) {
         self.change(|state| {
             if let Some(at) = state.sent.get(&number).copied() {
                 state.from = Some(at);
@@ -65,7 +68,8 @@ impl Lease {
         *self.until.borrow()
     }
 
-    pub(crate) fn is_expired(&self) -> bool {
+    /// Returns whether the lease has run out.
+    pub fn is_expired(&self) -> bool {
         self.expires_at().is_none_or(|until| until <= shoal_runtime::uptime())
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct LocalNetwork {
     pub(crate) services: Vec<shoal_network::Service>,
 }
 
-pub(crate) struct NodeNetwork {
+pub struct NodeNetwork {
     engine: Engine,
     network: Network,
     parts: Mutex<FabricState>,
@@ -94,7 +94,7 @@ impl NodeNetwork {
     }
 
     /// Returns the node-local network.
-    pub(crate) fn network(&self) -> &Network {
+    pub fn network(&self) -> &Network {
         &self.network
     }
 

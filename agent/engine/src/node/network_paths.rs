@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_core::network_path::MAX_PROBED_PEERS;
 use shoal_network::{self as net, PathState};
+use shoal_proto::MAX_PROBED_PEERS;
 use shoal_proto::api::time::{proto_duration, timestamp};
 use shoal_proto::v1::{NetworkPath, NetworkPathState, Peer};
 use tokio::time::sleep;

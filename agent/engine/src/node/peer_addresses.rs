@@ -19,7 +19,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Last resolved address of each `HOST:PORT`.
 type AddressCache = BTreeMap<String, Option<Ipv4Addr>>;
 
-pub(crate) struct PeerAddresses {
+pub struct PeerAddresses {
     names: Mutex<AddressCache>,
     /// This node's advertised name.
     own: OnceLock<String>,
@@ -84,7 +84,7 @@ impl PeerAddresses {
     }
 
     /// Subscribes to changes in any name's address.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 

@@ -20,7 +20,6 @@ use shoal_proto::v1::{Assignments, PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
 
 use super::{Node, StatusStore};
-use crate::config::Config;
 
 /// How long to wait for the node to learn that a conflicting service was removed.
 const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,7 +63,7 @@ impl fmt::Display for Publisher {
 type Allocations = BTreeMap<String, Vec<PortSpec>>;
 
 #[derive(Default)]
-pub(crate) struct Ports {
+pub struct Ports {
     /// The agent's own ports, named by their purpose.
     agent: Vec<PortSpec>,
     allocations: Mutex<Allocations>,
@@ -90,17 +89,19 @@ impl Ports {
     pub(crate) async fn reserve_for_agent(
         &mut self,
         network: &Engine,
-        config: &Config,
         listen: SocketAddr,
+        api: Option<SocketAddr>,
+        metrics: Option<SocketAddr>,
+        registry: Option<SocketAddr>,
     ) {
         let everywhere = |port| Some(SocketAddr::from(([0; 4], port)));
         for (purpose, protocol, address) in [
             ("cluster port", PortProtocol::Tcp, Some(listen)),
             ("overlay network", PortProtocol::Udp, everywhere(OVERLAY_PORT)),
             ("WireGuard tunnel", PortProtocol::Udp, everywhere(WIREGUARD_PORT)),
-            ("API port", PortProtocol::Tcp, config.api.listen),
-            ("metrics port", PortProtocol::Tcp, config.metrics_listen),
-            ("registry port", PortProtocol::Tcp, config.registry),
+            ("API port", PortProtocol::Tcp, api),
+            ("metrics port", PortProtocol::Tcp, metrics),
+            ("registry port", PortProtocol::Tcp, registry),
         ] {
             let Some(address) = address.filter(|address| address.port() != 0) else { continue };
             let spec = PortSpec {
@@ -118,7 +119,7 @@ impl Ports {
     }
 
     /// Returns the agent's own ports.
-    pub(crate) fn of_agent(&self) -> &[PortSpec] {
+    pub fn of_agent(&self) -> &[PortSpec] {
         &self.agent
     }
 
@@ -372,8 +373,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let records = |name: &str| {
             let directory = dir.path().join(name);
-            crate::engine::node::StateFiles::open(directory.clone(), directory.join("spare"))
-                .unwrap()
+            crate::node::StateFiles::open(directory.clone(), directory.join("spare")).unwrap()
         };
         let statuses = StatusStore::open(records("own"), records("tasks")).unwrap();
         for (task, state) in [("runs", TaskState::Running), ("ended", TaskState::Failed)] {

@@ -17,7 +17,7 @@ pub(crate) fn credentials(auth: RegistryAuth) -> Credentials {
 
 impl Node {
     /// Returns the credentials for a client request: its own, then the cluster's.
-    pub(crate) fn registry_auth(
+    pub fn registry_auth(
         &self,
         own: impl IntoIterator<Item = RegistryAuth>,
     ) -> RegistryCredentials {

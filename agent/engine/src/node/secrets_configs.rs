@@ -16,13 +16,13 @@ use shoal_proto::v1::Payload;
 const PARTIAL: &str = "partial";
 
 /// The node's payload store.
-pub(crate) struct Payloads {
+pub struct Payloads {
     dir: PathBuf,
 }
 
 impl Payloads {
     /// Opens the store, mounting the tmpfs unless it is already mounted.
-    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
         let builder = || DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         builder()?;
         if !is_mounted(&dir)? {
@@ -102,7 +102,7 @@ impl Payloads {
     }
 
     /// Unmounts the tmpfs. The node must have no containers left.
-    pub(crate) fn close(&self) -> io::Result<()> {
+    pub fn close(&self) -> io::Result<()> {
         umount2(&self.dir, MntFlags::MNT_DETACH)?;
         fs::remove_dir(&self.dir)
     }

@@ -25,7 +25,7 @@ pub(crate) fn shorten(status: &mut TaskStatus) {
 }
 
 #[derive(Default)]
-pub(crate) struct Reports {
+pub struct Reports {
     state: Mutex<State>,
     changed: Notify,
 }
@@ -57,7 +57,7 @@ impl Reports {
     }
 
     /// Marks all statuses as unsent, for a new session.
-    pub(crate) fn resend_all(&self) {
+    pub fn resend_all(&self) {
         let mut state = self.state();
         state.unsent = state.newest.keys().cloned().collect();
         drop(state);
@@ -65,7 +65,7 @@ impl Reports {
     }
 
     /// Waits for unsent statuses and returns the next batch.
-    pub(crate) async fn take(&self) -> Vec<TaskStatusUpdate> {
+    pub async fn take(&self) -> Vec<TaskStatusUpdate> {
         loop {
             let batch = self.take_now();
             if !batch.is_empty() {

@@ -18,7 +18,7 @@ use super::state_files::SAVE_RETRY_INTERVAL;
 
 const ASSIGNMENTS: &str = "assignments";
 
-pub(crate) struct StatusStore {
+pub struct StatusStore {
     own: StateFiles,
     tasks: StateFiles,
     has_lost_assignments: bool,
@@ -62,12 +62,12 @@ impl StatusStore {
 
     /// Returns the assignments from the last [`Self::save_assignments`]. Unreadable assignments
     /// count as empty, since the manager resends them.
-    pub(crate) fn assignments(&self) -> Arc<Assignments> {
+    pub fn assignments(&self) -> Arc<Assignments> {
         lock(&self.assignments).clone()
     }
 
     /// Returns whether the assignments file existed but was unreadable, as after a power failure.
-    pub(crate) fn has_lost_assignments(&self) -> bool {
+    pub fn has_lost_assignments(&self) -> bool {
         self.has_lost_assignments
     }
 
@@ -107,7 +107,7 @@ impl StatusStore {
     }
 
     /// Retries failed saves. Never returns.
-    pub(crate) async fn retry_failed_saves(&self) {
+    pub async fn retry_failed_saves(&self) {
         loop {
             self.failed.notified().await;
             tokio::time::sleep(SAVE_RETRY_INTERVAL).await;

@@ -31,8 +31,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::ssh_forwarding::PendingRequests;
 use super::{OpError, OpStream};
-use crate::engine::build::CommandRunner;
-use crate::engine::node::Node;
+use crate::build::CommandRunner;
+use crate::node::Node;
 
 /// Number of progress messages buffered before the build waits for the client.
 const BACKLOG: usize = 64;

@@ -28,9 +28,9 @@ use shoal_proto::v1::{
 use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
-use crate::engine::node::Node;
-use crate::engine::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
-use crate::engine::{Caller, task};
+use crate::node::Node;
+use crate::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
+use crate::{Caller, task};
 
 /// Operations on this node's containers.
 pub(crate) struct ContainerOps {
@@ -87,7 +87,7 @@ impl ContainerOps {
         let record = container.record();
         let image = serde_json::from_str(&record.image_config).unwrap_or_default();
         let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
-        crate::engine::container::check_symlinks(self.node(), &spec, &image)
+        crate::container::check_symlinks(self.node(), &spec, &image)
             .map_err(|error| OpError::Failed(error.to_string()))
     }
 
@@ -237,8 +237,7 @@ impl ContainerOps {
                 return self.persist_and_reply(container).await;
             }
             Target::Task(task) => {
-                let killed =
-                    crate::engine::container::send_signal(self.node(), &task.id, number).await;
+                let killed = crate::container::send_signal(self.node(), &task.id, number).await;
                 killed?;
             }
         }

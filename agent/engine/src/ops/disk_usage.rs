@@ -9,7 +9,7 @@ use shoal_proto::v1::{
 
 use super::containers::is_stopped;
 use super::{ContainerOps, ImageOps, OpError, VolumeOps, builds};
-use crate::engine::Caller;
+use crate::Caller;
 
 /// Measures the disk usage of the node that `ops` belongs to.
 ///

@@ -7,12 +7,12 @@ use shoal_image::{ImageError, ReferenceError};
 use shoal_runtime::{ArchiveError, RuntimeError};
 use tokio::task::JoinError;
 
-use crate::engine::node::VolumeError;
-use crate::engine::standalone::StandaloneError;
+use crate::standalone::StandaloneError;
+use crate::volume::VolumeError;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpError {
+pub enum OpError {
     #[error(transparent)]
     Container(#[from] StandaloneError),
     #[error(transparent)]

@@ -23,10 +23,10 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{OpError, OpStream};
-use crate::engine::Caller;
-use crate::engine::node::EventLog;
-use crate::engine::node::{Node, registry_auth};
-use crate::engine::standalone::StandaloneContainers;
+use crate::Caller;
+use crate::node::EventLog;
+use crate::node::{Node, registry_auth};
+use crate::standalone::StandaloneContainers;
 use archive_input::ArchiveInput;
 
 /// Number of progress messages buffered for the client. Further updates are dropped.

@@ -6,7 +6,7 @@ mod history;
 mod procfs;
 mod rates;
 mod sample;
-pub(crate) mod traffic;
+pub mod traffic;
 mod volume_sizes;
 mod window;
 
@@ -20,15 +20,15 @@ use shoal_ingress::proxy::RouteStats;
 use shoal_proto::v1;
 
 use self::history::{FINE, History};
-pub(crate) use self::procfs::HostSample;
+pub use self::procfs::HostSample;
 pub(super) use self::procfs::{host_memory, process_interfaces, process_traffic};
-pub(crate) use self::rates::{add_service_usage, add_usage};
-pub(crate) use self::sample::{ContainerSample, Sample};
+pub use self::rates::{add_service_usage, add_usage};
+pub use self::sample::{ContainerSample, Sample};
 use self::traffic::RecentCounters;
 use self::volume_sizes::VolumeSize;
-pub(crate) use self::window::Window;
+pub use self::window::Window;
 use super::OpError;
-use crate::engine::standalone::StandaloneContainers;
+use crate::standalone::StandaloneContainers;
 
 /// Shortest interval over which rates are computed. More frequent requests share a result.
 const MIN_RATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Samples the node's usage periodically and on request. Clones share state.
 #[derive(Clone)]
-pub(crate) struct UsageMonitor(Arc<Shared>);
+pub struct UsageMonitor(Arc<Shared>);
 
 struct Shared {
     standalone: StandaloneContainers,
@@ -53,7 +53,7 @@ struct Shared {
 
 impl UsageMonitor {
     /// Loads the saved history. An unreadable history counts as empty.
-    pub(crate) fn open(standalone: StandaloneContainers) -> Self {
+    pub fn open(standalone: StandaloneContainers) -> Self {
         let history_file = standalone.node().data_dir.join("usage-history");
         let saved = std::fs::read(&history_file).unwrap_or_default();
         Self(Arc::new(Shared {
@@ -66,8 +66,12 @@ impl UsageMonitor {
         }))
     }
 
-    /// Records the history and measures the volumes. Never returns.
-    pub(crate) async fn run(self) {
+    /// Starts the task that records the history and measures the volumes.
+    pub fn spawn(&self) {
+        tokio::spawn(self.clone().run());
+    }
+
+    async fn run(self) {
         let publish = |sizes| *lock(&self.0.volumes) = Arc::new(sizes);
         tokio::join!(self.record(), volume_sizes::watch(self.0.standalone.node(), publish));
     }
@@ -95,7 +99,7 @@ impl UsageMonitor {
     }
 
     /// Writes the history to disk, so that it survives a restart of the agent.
-    pub(crate) async fn save(&self) {
+    pub async fn save(&self) {
         let shared = Arc::clone(&self.0);
         let saved = tokio::task::spawn_blocking(move || {
             let bytes = lock(&shared.history).encode_to_vec();
@@ -107,7 +111,7 @@ impl UsageMonitor {
     }
 
     /// Reads the current counters of the host and its containers.
-    pub(crate) async fn sample(&self) -> Result<Sample, OpError> {
+    pub async fn sample(&self) -> Result<Sample, OpError> {
         let (standalone, volumes) = (self.0.standalone.clone(), lock(&self.0.volumes).clone());
         Ok(tokio::task::spawn_blocking(move || Sample::read(&standalone, volumes)).await?)
     }
@@ -141,7 +145,7 @@ impl UsageMonitor {
     }
 
     /// Returns the counters of the ingress routes, or `None` if the proxy does not respond.
-    pub(crate) async fn route_counters(&self) -> Option<Vec<RouteStats>> {
+    pub async fn route_counters(&self) -> Option<Vec<RouteStats>> {
         tokio::time::timeout(PROXY_TIMEOUT, self.0.standalone.node().ingress.stats()).await.ok()
     }
 

@@ -11,10 +11,11 @@ use shoal_proto::v1;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
 
 use super::{OpError, directory_size};
-use crate::engine::backup;
-use crate::engine::node::{Node, Volume, VolumeError};
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::{Caller, task};
+use crate::backup;
+use crate::node::Node;
+use crate::standalone::StandaloneContainers;
+use crate::volume::{Volume, VolumeError};
+use crate::{Caller, task};
 
 /// Operations on this node's volumes.
 #[derive(Clone)]
@@ -46,10 +47,8 @@ impl VolumeOps {
         let v1::CreateVolumeRequest { mut name, labels, options } = request;
         if name.is_empty() {
             // Docker generates names of 64 hexadecimal digits.
-            let bits = || {
-                crate::host::identity::random_bits()
-                    .map_err(|error| OpError::Failed(error.to_string()))
-            };
+            let bits =
+                || crate::host::random_bits().map_err(|error| OpError::Failed(error.to_string()));
             name = format!("{:032x}{:032x}", bits()?, bits()?);
         }
         self.blocking(move |standalone| {

@@ -7,7 +7,7 @@ use shoal_proto::v1::{ContainerNetwork, ContainerRecord, NetworkAttachment};
 
 use super::network_attachment::{Attachment, check, cluster_networks, is_local, networks};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
-use crate::engine::container;
+use crate::container;
 
 impl StandaloneContainers {
     /// Connects a container to another network. Takes effect immediately if it is running.

@@ -14,8 +14,8 @@ use super::{
     StandaloneContainer, StandaloneContainers, StandaloneError, lock, name, network,
     network_attachment, now,
 };
-use crate::engine::{Caller, container};
-use crate::host::identity::random_bits;
+use crate::host::random_bits;
+use crate::{Caller, container};
 
 impl StandaloneContainers {
     pub(crate) async fn create(

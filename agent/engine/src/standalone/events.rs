@@ -5,8 +5,8 @@ use std::sync::Arc;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Health};
 
 use super::{StandaloneContainer, StandaloneContainers, Target, lock};
-use crate::engine::node::EventLog;
-use crate::engine::task;
+use crate::node::EventLog;
+use crate::task;
 
 impl StandaloneContainers {
     pub(crate) fn history(&self) -> &Arc<EventLog> {

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use shoal_core::lookup::LookupError;
+use shoal_proto::lookup::LookupError;
 use shoal_proto::v1::Task;
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
-use crate::engine::node::Node;
-use crate::engine::task;
+use crate::node::Node;
+use crate::task;
 
 /// The container that a name resolved to.
-pub(crate) enum Target {
+pub enum Target {
     Standalone(Arc<StandaloneContainer>),
     Task(Box<Task>),
 }
@@ -24,7 +24,8 @@ impl Target {
         }
     }
 
-    pub(crate) fn id(&self) -> &str {
+    /// Returns the container or task ID.
+    pub fn id(&self) -> &str {
         match self {
             Self::Standalone(container) => &container.id,
             Self::Task(task) => &task.id,
@@ -34,7 +35,7 @@ impl Target {
 
 impl StandaloneContainers {
     /// Fails if `text` selects tasks by their service instead of by a container's own name or ID.
-    pub(crate) fn reject_service_name(&self, text: &str) -> Result<(), StandaloneError> {
+    pub fn reject_service_name(&self, text: &str) -> Result<(), StandaloneError> {
         let text = text.trim_start_matches('/');
         if self.find_exact(text).is_some() {
             return Ok(());
@@ -48,7 +49,7 @@ impl StandaloneContainers {
 
     /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone
     /// containers over tasks.
-    pub(crate) fn target(&self, text: &str) -> Result<Target, StandaloneError> {
+    pub fn target(&self, text: &str) -> Result<Target, StandaloneError> {
         if let Some(container) = self.find_exact(text) {
             return Ok(Target::Standalone(container));
         }

@@ -13,8 +13,8 @@ use shoal_proto::v1::{
 use shoal_runtime::{Namespace, Namespaces};
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, network_attachment};
-use crate::engine::container::{self, etc_files};
-use crate::engine::node::{LocalNetwork, PortError, Publisher, host_port};
+use crate::container::{self, etc_files};
+use crate::node::{LocalNetwork, PortError, Publisher, host_port};
 
 /// Maximum number of ports that `-P` publishes. An image that exposes tens of thousands would stall
 /// the node's other containers.
@@ -111,8 +111,7 @@ impl StandaloneContainers {
     pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
         let is_id_of = |id: &str, name: &str| {
             name.ends_with(id)
-                || crate::engine::task::find_by_id(self.node(), name)
-                    .is_some_and(|one| one.id == id)
+                || crate::task::find_by_id(self.node(), name).is_some_and(|one| one.id == id)
         };
         for mode in [&mut spec.network_mode, &mut spec.pid_mode, &mut spec.ipc_mode] {
             let Some(name) = NamespaceMode::parse(mode).container() else { continue };

@@ -16,8 +16,8 @@ use shoal_proto::v1::{
 use tokio::task::JoinHandle;
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
-use crate::engine::node::LeaderError;
-use crate::engine::{container, task};
+use crate::node::LeaderError;
+use crate::{container, task};
 
 /// How long to wait for a network's configuration after the managers have allocated an address on
 /// it.

@@ -53,11 +53,11 @@ impl StandaloneContainers {
         let node = self.node();
         let failed =
             |what: &str, error: String| StandaloneError::Failed(format!("{what}: {error}"));
-        crate::engine::container::remove_layer(node, &container.id)
+        crate::container::remove_layer(node, &container.id)
             .await
             .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
         let volumes = container.record().removal() == Removal::WithVolumes;
-        crate::engine::task::purge_files(node, &container.id, volumes).await;
+        crate::task::purge_files(node, &container.id, volumes).await;
         let record = {
             let mut is_deleted = lock(&container.is_deleted);
             *is_deleted = true;

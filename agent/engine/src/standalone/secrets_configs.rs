@@ -13,8 +13,8 @@ use shoal_proto::v1::{
 use shoal_runtime::Namespaces;
 
 use super::{StandaloneContainers, StandaloneError};
-use crate::engine::container;
-use crate::engine::task::secrets_configs;
+use crate::container;
+use crate::task::secrets_configs;
 
 /// Slot number of a service's first task.
 const SLOT: u64 = 1;
@@ -30,7 +30,7 @@ impl StandaloneContainers {
 
     fn payload(&self, used: &PayloadReference) -> Result<Payload, String> {
         let id = &used.payload_id;
-        let found = self.node().payloads.get(id).or_else(|| self.shared.role.payload(id));
+        let found = self.node().payloads.get(id).or_else(|| (self.shared.manager_payload)(id));
         let is_allowed = |payload: &Payload| {
             let kind = payload.spec.as_ref().map(|spec| spec.kind());
             // Registry credentials and other payload kinds must never be exposed to containers.

@@ -11,7 +11,7 @@ use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 
 use super::exit::{ExitAction, RequestTicket, Run};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, now, supervisor};
-use crate::engine::container::{self, CreateParams, Sandbox, StartError};
+use crate::container::{self, CreateParams, Sandbox, StartError};
 
 /// A start failure with Docker's exit code: 127 if the command was not found, 126 if it is not
 /// executable, and 125 otherwise.
@@ -276,7 +276,7 @@ impl StandaloneContainers {
     /// Releases a run's host resources. The writable layer and the log are kept.
     pub(super) async fn release(&self, container: &StandaloneContainer) {
         let node = self.node();
-        crate::engine::task::release_run(node, &container.id).await;
+        crate::task::release_run(node, &container.id).await;
         let record = container.record();
         if record.attached || !record.address.is_empty() || !record.ports.is_empty() {
             self.emit_network_events("disconnect", &record, None);

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use nix::sys::signal::Signal;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, PendingStop};
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::exit::{ExitAction, RequestTicket};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError};
-use crate::engine::container;
+use crate::container;
 
 /// How long to wait for a killed container to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,11 +82,13 @@ impl StandaloneContainers {
     }
 
     /// Stops all containers for a host shutdown. Their restart policies apply at the next boot.
-    pub(crate) async fn stop_all(&self) {
-        let up = self.all().into_iter().filter(|container| container.is_up());
-        let mut stops: JoinSet<()> =
-            up.map(|container| self.clone().stop_for_shutdown(container)).collect();
-        while stops.join_next().await.is_some() {}
+    pub fn stop_all(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let up = self.all().into_iter().filter(|container| container.is_up());
+            let mut stops: JoinSet<()> =
+                up.map(|container| self.clone().stop_for_shutdown(container)).collect();
+            while stops.join_next().await.is_some() {}
+        })
     }
 
     async fn stop_for_shutdown(self, container: Arc<StandaloneContainer>) {
@@ -94,7 +97,7 @@ impl StandaloneContainers {
     }
 
     /// Returns the longest time that stopping any running container can take.
-    pub(crate) fn max_stop_duration(&self) -> Duration {
+    pub fn max_stop_duration(&self) -> Duration {
         let up = self.all().into_iter().filter(|container| container.is_up());
         let specs = up.filter_map(|container| container.record().config?.spec);
         specs.map(|spec| container::max_stop_duration(&spec)).max().unwrap_or_default()

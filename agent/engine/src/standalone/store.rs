@@ -6,8 +6,8 @@ use std::io;
 use prost::Message;
 use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus};
 
-use crate::engine::container::UNKNOWN_EXIT_CODE;
-use crate::engine::node::StateFiles;
+use crate::container::UNKNOWN_EXIT_CODE;
+use crate::node::StateFiles;
 
 pub(super) struct Store {
     newest: StateFiles,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use shoal_proto::api::time::{std_duration, system_time};
 use shoal_proto::v1::{
     ContainerRecord, ContainerRestart, ContainerStateInfo, ContainerStatus, Health, Removal,
@@ -16,8 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::exit::{ExitAction, Run};
 use super::{StandaloneContainer, StandaloneContainers, now};
-use crate::engine::container::UNKNOWN_EXIT_CODE;
-use crate::engine::container::health::{self, Check};
+use crate::container::UNKNOWN_EXIT_CODE;
+use crate::container::health::{self, Check};
 
 /// Initial restart delay. Doubles on each restart up to [`MAX_RESTART_DELAY`], as in Docker.
 const MIN_RESTART_DELAY: Duration = Duration::from_millis(100);
@@ -74,29 +75,31 @@ fn unfinished(record: &ContainerRecord, is_up: bool) -> Option<PendingOperation>
 
 impl StandaloneContainers {
     /// Resumes supervision and interrupted operations after an agent restart.
-    pub(crate) async fn resume(&self) {
-        let reattach_deadline = Instant::now() + REATTACH_GRACE_PERIOD;
-        self.unpause_interrupted();
-        let all = self.all().into_iter();
-        let mut adopted: JoinSet<Arc<StandaloneContainer>> =
-            all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
-        let mut known = Vec::new();
-        let in_time = async {
-            while let Some(container) = adopted.join_next().await {
-                known.extend(container);
-            }
-        };
-        // The remaining containers are resumed in the background.
-        let _ = tokio::time::timeout(RECOVERY_TIMEOUT, in_time).await;
-        self.finish_pending(known).await;
-        if !adopted.is_empty() {
-            let this = self.clone();
-            tokio::spawn(async move {
+    pub fn resume(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let reattach_deadline = Instant::now() + REATTACH_GRACE_PERIOD;
+            self.unpause_interrupted();
+            let all = self.all().into_iter();
+            let mut adopted: JoinSet<Arc<StandaloneContainer>> =
+                all.map(|container| self.clone().adopt(container, reattach_deadline)).collect();
+            let mut known = Vec::new();
+            let in_time = async {
                 while let Some(container) = adopted.join_next().await {
-                    this.finish_pending(container).await;
+                    known.extend(container);
                 }
-            });
-        }
+            };
+            // The remaining containers are resumed in the background.
+            let _ = tokio::time::timeout(RECOVERY_TIMEOUT, in_time).await;
+            self.finish_pending(known).await;
+            if !adopted.is_empty() {
+                let this = self.clone();
+                tokio::spawn(async move {
+                    while let Some(container) = adopted.join_next().await {
+                        this.finish_pending(container).await;
+                    }
+                });
+            }
+        })
     }
 
     /// Recovers a container's state and supervises it if it is up.
@@ -115,12 +118,8 @@ impl StandaloneContainers {
             // No need to query the shim: if the container has exited, its ports are released right
             // away.
             if self.node().runtime.exists(&standalone.id) {
-                let ports: Vec<_> = standalone
-                    .record()
-                    .ports
-                    .iter()
-                    .filter_map(crate::engine::node::host_port)
-                    .collect();
+                let ports: Vec<_> =
+                    standalone.record().ports.iter().filter_map(crate::node::host_port).collect();
                 let holder = super::network::port_holder(&standalone);
                 let claimed =
                     self.node().network.claim_ports(&standalone.id, &holder, &ports).await;

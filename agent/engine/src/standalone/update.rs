@@ -5,7 +5,7 @@ use shoal_runtime::spec::{self, ContainerOptions};
 
 use super::exit::ExitAction;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, create, supervisor};
-use crate::engine::container::{self, blocking};
+use crate::container::{self, blocking};
 
 impl StandaloneContainers {
     pub(crate) async fn update(

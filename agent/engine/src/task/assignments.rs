@@ -17,7 +17,7 @@ use shoal_proto::v1::{
 pub(crate) use desired_network::mtu;
 pub(super) use desired_network::{configured_mtu, network, port_holder};
 
-use crate::engine::node::ClusterView;
+use crate::node::ClusterView;
 
 /// All state that the managers have sent to this node.
 #[derive(Debug, Clone, Default)]

@@ -8,12 +8,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use shoal_files::remove_tree;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 
-use crate::engine::container::{image_mounts, remove_layer};
-use crate::engine::node::Node;
+use crate::container::{image_mounts, remove_layer};
+use crate::node::Node;
 
 /// How long to wait for log readers before deleting a log. Matches how long container output waits
 /// for a stalled reader.
@@ -107,51 +108,59 @@ fn remove_log(node: &Node, task: String) {
 
 /// Removes leftovers of the previous run: resources of unknown containers, and run resources of
 /// containers that are not in `running`.
-pub(crate) async fn collect_garbage(
-    node: &Node,
-    known: &BTreeSet<String>,
-    running: &BTreeSet<String>,
-) {
-    let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
-    match node.runtime.list() {
-        Ok(containers) => found.extend(containers),
-        Err(error) => tracing::warn!(%error, "cannot list the containers"),
-    }
-    match node.network.containers() {
-        Ok(containers) => found.extend(containers),
-        Err(error) => tracing::warn!(%error, "cannot list the interfaces"),
-    }
-    for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
-        tracing::info!(container.id = id, "cleaning up after an exited container");
-        release_run(node, id).await;
-    }
-    match node.images.snapshots().await {
-        Ok(snapshots) => {
-            let (pinned, own): (Vec<_>, Vec<_>) =
-                snapshots.into_iter().partition(|one| image_mounts::snapshot_owner(one).is_some());
-            found.extend(own);
-            for owner in pinned.iter().filter_map(|one| image_mounts::snapshot_owner(one)) {
-                if !running.contains(owner) {
-                    log_failure(owner, "mounted images", image_mounts::release(node, owner).await);
+pub fn collect_garbage<'a>(
+    node: &'a Node,
+    known: &'a BTreeSet<String>,
+    running: &'a BTreeSet<String>,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let mut found: BTreeSet<String> = names_in(&node.data_dir.join("files")).collect();
+        match node.runtime.list() {
+            Ok(containers) => found.extend(containers),
+            Err(error) => tracing::warn!(%error, "cannot list the containers"),
+        }
+        match node.network.containers() {
+            Ok(containers) => found.extend(containers),
+            Err(error) => tracing::warn!(%error, "cannot list the interfaces"),
+        }
+        for id in found.iter().filter(|id| known.contains(*id) && !running.contains(*id)) {
+            tracing::info!(container.id = id, "cleaning up after an exited container");
+            release_run(node, id).await;
+        }
+        match node.images.snapshots().await {
+            Ok(snapshots) => {
+                let (pinned, own): (Vec<_>, Vec<_>) = snapshots
+                    .into_iter()
+                    .partition(|one| image_mounts::snapshot_owner(one).is_some());
+                found.extend(own);
+                for owner in pinned.iter().filter_map(|one| image_mounts::snapshot_owner(one)) {
+                    if !running.contains(owner) {
+                        log_failure(
+                            owner,
+                            "mounted images",
+                            image_mounts::release(node, owner).await,
+                        );
+                    }
                 }
             }
+            Err(error) => tracing::warn!(%error, "cannot list the writable layers"),
         }
-        Err(error) => tracing::warn!(%error, "cannot list the writable layers"),
-    }
-    for id in found.iter().filter(|id| !known.contains(*id)) {
-        tracing::info!(container.id = id, "removing a container left behind by a crash");
-        release(node, id).await;
-    }
-    let (volumes, running) = (node.clone(), running.clone());
-    let released = tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
-    log_failure("", "volume mounts", released.await);
-    for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
-        purge(node, id).await;
-    }
-    // A leftover log does not show whether volume removal was requested, so keep the volumes.
-    for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
-        purge_files(node, &id, false).await;
-    }
+        for id in found.iter().filter(|id| !known.contains(*id)) {
+            tracing::info!(container.id = id, "removing a container left behind by a crash");
+            release(node, id).await;
+        }
+        let (volumes, running) = (node.clone(), running.clone());
+        let released =
+            tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
+        log_failure("", "volume mounts", released.await);
+        for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
+            purge(node, id).await;
+        }
+        // A leftover log does not show whether volume removal was requested, so keep the volumes.
+        for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
+            purge_files(node, &id, false).await;
+        }
+    })
 }
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {

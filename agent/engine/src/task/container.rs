@@ -8,6 +8,7 @@ use shoal_network::{AttachRequest, InterfaceSettings, NetworkError};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
 use shoal_proto::spec::namespace::NamespaceMode;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task,
     TaskSpec, TaskState,
@@ -17,9 +18,9 @@ use tokio::sync::watch;
 
 use super::worker::TaskError;
 use super::{assignments, fencing, secrets_configs, template, volume_claims, volumes_from};
-use crate::engine::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
-use crate::engine::node::{Node, port};
+use crate::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::host;
+use crate::node::{Node, port};
 
 fn rejected(error: impl ToString) -> TaskError {
     TaskError::Rejected(error.to_string())
@@ -318,7 +319,7 @@ pub(crate) fn labels(
     task: &Task,
     mut labels: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let stack = labels.get("com.docker.stack.namespace").cloned().unwrap_or_default();
+    let stack = labels.get(STACK_LABEL).cloned().unwrap_or_default();
     let in_stack = task.service_name.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_'));
     let own = [
         ("com.docker.swarm.node.id", task.node_id.clone()),

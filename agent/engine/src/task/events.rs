@@ -2,7 +2,7 @@
 
 use shoal_proto::v1::{Health, Task, TaskState, TaskStatus};
 
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Records an event of a task's container.
 pub(crate) fn emit_event(node: &Node, task: &Task, action: &str, more: &[(&str, String)]) {

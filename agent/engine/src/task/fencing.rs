@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use shoal_runtime::{RuntimeError, uptime};
 
-use crate::engine::container::blocking;
-use crate::engine::node::Node;
+use crate::container::blocking;
+use crate::node::Node;
 
 /// Waits until the node has a valid lease, then sets it on a newly created container.
 pub(super) async fn grant(node: &Node, id: &str) -> Result<(), RuntimeError> {

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
     ContainerSpec, ListMountChangesResponse, Mount, MountChange, MountType, TaskState,
 };
 
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Name of the file that lists a running task's [`MountedSource`]s.
 const SOURCES_FILE: &str = "sources.json";

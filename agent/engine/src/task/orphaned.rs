@@ -10,7 +10,7 @@ use std::time::Duration;
 use shoal_proto::v1::{Task, TaskState};
 
 use super::storage_reuse::{created_version, desired, is_same_slot};
-use crate::engine::node::Node;
+use crate::node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -16,9 +16,9 @@ use shoal_runtime::{IdRange, spec};
 
 use super::template::TaskContext;
 use super::{mount_changes, project_files};
-use crate::engine::container::secret_config_paths::{resolve_target, target};
-use crate::engine::container::{blocking, rootfs};
-use crate::engine::node::Node;
+use crate::container::secret_config_paths::{resolve_target, target};
+use crate::container::{blocking, rootfs};
+use crate::node::Node;
 
 /// Bind mount options. As in Docker there is no `noexec`, so the file mode decides whether a file
 /// is executable.

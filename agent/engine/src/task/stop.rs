@@ -6,8 +6,8 @@ use std::time::Duration;
 use shoal_proto::v1::Task;
 
 use super::container::image_of;
-use crate::engine::container;
-use crate::engine::node::Node;
+use crate::container;
+use crate::node::Node;
 
 /// Stops a task's container. `signal` and `grace` default to the container's settings.
 pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: Option<Duration>) {

@@ -9,8 +9,8 @@
 use shoal_image::Image;
 use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus};
 
-use crate::engine::container;
-use crate::engine::node::Node;
+use crate::container;
+use crate::node::Node;
 
 /// Lineage of a task that never had a container.
 const NO_LINEAGE: u64 = 0;

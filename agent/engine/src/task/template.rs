@@ -4,7 +4,7 @@ use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
 use super::{volume_claims, volumes_from};
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Expands templates in the task's environment, hostname and mount sources, applies its volume
 /// claims, and adds its `volumes_from` mounts.

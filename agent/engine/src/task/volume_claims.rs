@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use shoal_core::volume::describe;
 use shoal_proto::v1::{
     ClusterVolume, ContainerSpec, Mount, MountType, Task, TaskState, VolumeClaim, VolumeState,
 };
+use shoal_proto::volume::describe;
 use tokio::sync::watch;
 
 use super::worker::TaskError;
-use crate::engine::container;
-use crate::engine::node::Node;
+use crate::container;
+use crate::node::Node;
 
 /// Passes the assigned volume records to the volume store.
 pub(super) async fn apply_records(node: &Node, records: BTreeMap<String, ClusterVolume>) {

@@ -5,8 +5,8 @@ use std::path::Path;
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
 use super::storage_reuse::created_version;
-use crate::engine::container::{clean, secret_config_paths};
-use crate::engine::node::Node;
+use crate::container::{clean, secret_config_paths};
+use crate::node::Node;
 
 /// Adds the other services' anonymous volumes at their original targets, unless something is
 /// already mounted there.

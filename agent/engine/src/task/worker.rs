@@ -16,8 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::stop::stop;
 use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse};
-use crate::engine::container::{UNKNOWN_EXIT_CODE, health, hook};
-use crate::engine::node::{Node, shorten};
+use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
+use crate::node::{Node, shorten};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
 /// unreachable.
@@ -320,7 +320,7 @@ impl Worker {
     /// Returns the container's state, retrying while its shim is unresponsive, as on a busy host.
     async fn state(&self) -> Result<ContainerState, RuntimeError> {
         loop {
-            match crate::engine::container::state(&self.node, &self.task.id).await {
+            match crate::container::state(&self.node, &self.task.id).await {
                 Err(error @ RuntimeError::Shim { .. }) => {
                     tracing::warn!(task.id = self.task.id, %error, "cannot query the container's state; retrying");
                     if *self.desired.borrow() > TaskState::Running {

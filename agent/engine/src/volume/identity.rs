@@ -10,10 +10,10 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use shoal_core::deploy::STACK_LABEL;
 use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 use shoal_image::Digest;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::VolumeCopy;
 use tokio::sync::watch;
@@ -63,7 +63,7 @@ pub(super) fn is_path(name: &str) -> bool {
 
 impl Volumes {
     /// Rescans the copies on this node and subscribes to changes.
-    pub(crate) fn inventory(&self) -> watch::Receiver<BTreeMap<String, VolumeCopy>> {
+    pub fn inventory(&self) -> watch::Receiver<BTreeMap<String, VolumeCopy>> {
         // Rescan, because a volume may have been deleted manually.
         if let Err(error) = self.rescan() {
             tracing::warn!(%error, "cannot list the volumes");

@@ -7,9 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use shoal_core::volume::node_copy::{self, Action};
-use shoal_core::volume::{copy_id, describe};
 use shoal_proto::v1::{ClusterVolume, VolumeState};
+use shoal_proto::volume::node_copy::{self, Action};
+use shoal_proto::volume::{copy_id, describe};
 use tokio::sync::watch;
 
 use super::identity::{Identity, is_path};
@@ -23,7 +23,7 @@ pub(super) type Records = BTreeMap<String, ClusterVolume>;
 
 /// The reason why the data on this node is not the copy that the managers expect.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CopyError {
+pub enum CopyError {
     #[error(
         "{data} is missing on this node; restore it, or start empty with \"ctl volume reset {0}\"",
         data = describe(.0)

@@ -8,7 +8,7 @@ use shoal_files::{SafeDir, atomic, mirror};
 use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeOperationKind, VolumePhase};
 
 use super::{Job, StepError};
-use crate::engine::backup::{self, Backup};
+use crate::backup::{self, Backup};
 
 fn parameters(job: &Job) -> Result<(&BackupJob, &BackupSecrets), StepError> {
     job.operation

@@ -4,8 +4,8 @@ use std::io;
 
 use tokio::task::JoinError;
 
-use crate::engine::backup::BackupError;
-use crate::engine::node::VolumeError;
+use crate::backup::BackupError;
+use crate::volume::VolumeError;
 
 /// Why a step or a transfer failed.
 #[derive(Debug, thiserror::Error)]

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use shoal_manager::ca::Credentials;
 use shoal_proto::v1::{VolumeOperation, VolumeStep};
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, Notify};
 
 use super::StepError;
 use super::archive::Upload;
-use crate::engine::node::{Node, VolumeError};
-use crate::engine::standalone::StandaloneContainers;
+use crate::node::Node;
+use crate::standalone::StandaloneContainers;
+use crate::volume::VolumeError;
 
 /// The state that the steps of an operation share. It is lost when the agent restarts.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) struct Job {
     pub(crate) operation: VolumeOperation,
     /// Number of bytes processed, which clients display.
     pub(crate) progress: Arc<AtomicU64>,
-    pub(super) credentials: watch::Receiver<Option<Credentials>>,
+    pub(super) tls: super::ClientTls,
     pub(super) state: Arc<OperationState>,
 }
 

@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{Job, StepError, archive, backup, target};
-use crate::engine::node::Node;
+use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
 const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::{Job, StepError, chunks, run};
-use crate::engine::container::image_mounts::resolve_local;
+use crate::container::image_mounts::resolve_local;
 
 /// The timeout is long because pings queue behind the data.
 const DIALER: Dialer = Dialer::with_timeout(Duration::from_secs(20));
@@ -52,9 +52,9 @@ pub(super) async fn copy(job: &Job) -> Result<(), StepError> {
 }
 
 async fn connect(job: &Job) -> Result<Source, StepError> {
-    let credentials = job.credentials.borrow().clone().ok_or(StepError::NotAssigned)?;
+    let tls = (job.tls)().ok_or(StepError::NotAssigned)?;
     let source = job.operation.source_node_id.parse().map_err(|_| StepError::NotAssigned)?;
-    let tls = credentials.current().client_config().domain_name(node_name(source));
+    let tls = tls.domain_name(node_name(source));
     let failed = |error: tonic::transport::Error| StepError::Source(root_cause(&error));
     let endpoint = DIALER.endpoint(&job.step.source_address, tls).map_err(failed)?;
     Ok(Source::new(endpoint.max_frame_size(MAX_FRAME_SIZE).connect().await.map_err(failed)?))

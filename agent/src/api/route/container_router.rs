@@ -11,6 +11,7 @@ use http::{Request, Response};
 use prost::Message;
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
+use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::{ErrorReason, TaskState};
 use shoal_proto::{NodeId, StatusExt};
@@ -28,8 +29,6 @@ use tower::{Service, ServiceExt};
 
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};
-use crate::engine::ops::OpError;
-use crate::engine::standalone::{StandaloneContainers, StandaloneError};
 
 /// Request header that restricts the lookup to local containers. Used when copying a container's
 /// mounts, because paths reported by another node would be applied to this host.
@@ -131,7 +130,7 @@ impl ContainerRouter {
         let found = match &role {
             _ if head.headers.contains_key(EXACT_CONTAINER_KEY) => {
                 let name = name.as_deref().unwrap_or_default();
-                self.standalone.reject_service_name(name).map_err(OpError::from)?;
+                self.standalone.reject_service_name(name)?;
                 None
             }
             Role::Manager(manager) => match &name {

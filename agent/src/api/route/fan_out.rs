@@ -21,6 +21,7 @@ use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
+use shoal_engine::Caller;
 use shoal_proto::v1::NodeError;
 use shoal_rpc::client::{MAX_MESSAGE, Transport};
 use shoal_rpc::framing::{prefixed, split_first_message};
@@ -31,7 +32,6 @@ use tonic_prost::ProstCodec;
 
 use self::selection::{Selection, Target};
 use super::container_router::{ContainerRouter, MAX_FIRST_MESSAGE_LEN};
-use crate::engine::Caller;
 
 /// Maximum number of nodes that one call queries at a time.
 const MAX_QUERIES_PER_CALL: usize = 64;

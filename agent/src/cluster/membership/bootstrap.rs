@@ -19,7 +19,8 @@ use shoal_proto::v1::NodeRole;
 use super::NodeDir;
 use crate::config::Config;
 use crate::host;
-use crate::host::identity::{Identity, random_bits};
+use crate::host::identity::Identity;
+use crate::host::random_bits;
 
 /// Raft ID of a new cluster's first manager.
 const FIRST_RAFT_ID: NonZeroU64 = NonZeroU64::MIN;

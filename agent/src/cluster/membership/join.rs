@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::ClientConfig;
 use shoal_manager::ca::{JoinToken, NodeCertificate, NodeKey, manager_client};
 use shoal_manager::keys;
 use shoal_manager::raft::DataKey;

@@ -13,7 +13,7 @@ use super::NodeDir;
 use super::join::{self, IssuedCertificate, RemovedError};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::RoleHandle;
-use crate::host::identity::random_bits;
+use crate::host::random_bits;
 
 /// Minimum interval between renewals due to certificate age.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use shoal_core::image::locations::ContentKey;
+use shoal_engine::LeaderClient;
 use shoal_image::{
     BlobPart, BlobRequest, Digest, ImageIdentifiers, Peer, PeerError, Peers, Removal,
 };
@@ -24,8 +25,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
-
-use crate::engine::node::LeaderClient;
 
 /// How long a pull waits for a manager session before falling back to the registry.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use oci_spec::image::ImageConfiguration;
 use shoal_proto::v1::ContainerSpec;
 
 use super::{MountSources, walk};
-use crate::engine::container::mounts::effective_mounts;
-use crate::engine::node::Node;
+use crate::container::mounts::effective_mounts;
+use crate::node::Node;
 
 /// A symlink that a container could have created and that points beyond that container's access.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub(crate) fn check_symlinks(
 
 impl MountSources<'_> {
     /// Logs the untrusted symlinks, because an automatic restart has no client to warn.
-    pub(in crate::engine::container) fn log_symlinks(&self, container: &str, spec: &ContainerSpec) {
+    pub(in crate::container) fn log_symlinks(&self, container: &str, spec: &ContainerSpec) {
         for link in self.untrusted_symlinks(spec) {
             tracing::warn!(container.id = container, "{}", link.warning());
         }

@@ -10,7 +10,7 @@ use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::v1::Mount;
 
 use super::{MountSources, can_plant_symlinks, mount_aliases, pair};
-use crate::engine::container::mounts::{clean, volume};
+use crate::container::mounts::{clean, volume};
 
 impl MountSources<'_> {
     /// Records the existing directories in which the container can create symlinks, their
@@ -19,7 +19,7 @@ impl MountSources<'_> {
     /// # Errors
     ///
     /// Returns an error if the list cannot be written, for example because the disk is full.
-    pub(in crate::engine::container) fn record(&self, container: &str) -> Result<(), String> {
+    pub(in crate::container) fn record(&self, container: &str) -> Result<(), String> {
         // Check all sources before this container's own mounts count as hiding anything. Rejected
         // sources fail again when they are mounted.
         for mount in self.all {

@@ -10,9 +10,9 @@ use shoal_proto::v1::CommitContainerRequest;
 use shoal_runtime::{Runtime, mount_points};
 
 use super::Target;
-use crate::engine::node::Node;
-use crate::engine::ops::OpError;
-use crate::engine::{Caller, container, task};
+use crate::node::Node;
+use crate::ops::OpError;
+use crate::{Caller, container, task};
 
 /// Per-task commit locks. Without them, one commit could unpause the container while another is
 /// still reading it.

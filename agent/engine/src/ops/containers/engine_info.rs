@@ -5,7 +5,6 @@ use std::path::Path;
 use shoal_proto::v1::{ContainerSpec, GetEngineInfoResponse};
 
 use super::ContainerOps;
-use crate::host;
 
 impl ContainerOps {
     pub(crate) fn get_engine_info(&self) -> GetEngineInfoResponse {
@@ -16,8 +15,7 @@ impl ContainerOps {
             ("userns", matches!(node.userns.range(&ContainerSpec::default()), Ok(Some(_)))),
         ];
         let features = features.into_iter().filter(|(_, is_enabled)| *is_enabled);
-        let description =
-            host::describe(&node.generic_resources, &node.labels, &node.log_driver.name);
+        let description = node.describe();
         GetEngineInfoResponse {
             node_id: node.id.to_string(),
             node_name: node.name.clone(),

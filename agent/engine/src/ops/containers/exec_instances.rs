@@ -18,10 +18,10 @@ use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 pub(super) use self::table::ExecInstances;
 use self::table::{ExecInstance, State};
 use super::{ContainerOps, streams};
-use crate::engine::container::UNKNOWN_EXIT_CODE;
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::{StandaloneContainers, StandaloneError, Target};
-use crate::host::identity::random_bits;
+use crate::container::UNKNOWN_EXIT_CODE;
+use crate::host::random_bits;
+use crate::ops::{OpError, OpStream};
+use crate::standalone::{StandaloneContainers, StandaloneError, Target};
 
 /// Number of buffered output chunks of up to 16 KiB. Some clients wait for the exit before they
 /// read, and rely on dockerd's buffer of 1 MB.

@@ -1,7 +1,7 @@
 //! Registry of attached exec processes, so that clients can signal them by PID. Signals use a
 //! separate request because unread stdin could block the exec stream.
 
-use crate::engine::ops::OpError;
+use crate::ops::OpError;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

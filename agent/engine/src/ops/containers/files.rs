@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_stream::StreamExt;
 
 use super::{ContainerOps, Target};
-use crate::engine::node::Node;
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::{Caller, container, task};
+use crate::node::Node;
+use crate::ops::{OpError, OpStream};
+use crate::{Caller, container, task};
 
 const CHUNK: usize = 64 << 10;
 /// Size of a tar header block in bytes.

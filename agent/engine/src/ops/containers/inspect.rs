@@ -11,12 +11,13 @@ use shoal_proto::v1::{
     MountType, PortSpec, Task, TaskState,
 };
 
-use crate::engine::node::{Node, is_by_name};
-use crate::engine::ops::directory_size;
-use crate::engine::standalone::{
+use crate::node::Node;
+use crate::ops::directory_size;
+use crate::standalone::{
     Attachment, StandaloneContainer, StandaloneContainers, shown_ports, unpublished_ports,
 };
-use crate::engine::{Caller, container, task};
+use crate::volume::is_by_name;
+use crate::{Caller, container, task};
 
 /// Lists containers, newest first. Task commands come only from the service spec until
 /// [`add_task_images`] completes them.

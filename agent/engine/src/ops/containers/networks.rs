@@ -7,7 +7,7 @@ use shoal_proto::v1::{self, AllocatedAddress, Network, NetworkSpec};
 
 use super::inspect::{self, strip_prefix_len};
 use super::{ContainerOps, OpError};
-use crate::engine::node::LeaderError;
+use crate::node::LeaderError;
 
 /// How long to wait until a change that the managers have committed has reached this node.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
 use super::ContainerOps;
-use crate::engine::ops::{OpError, OpStream};
+use crate::ops::{OpError, OpStream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CHUNK_BYTES: usize = 64 << 10;

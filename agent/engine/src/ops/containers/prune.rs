@@ -7,9 +7,9 @@ use shoal_proto::v1::{
 };
 
 use super::{ContainerOps, inspect, is_stopped};
-use crate::engine::Caller;
-use crate::engine::ops::OpError;
-use crate::engine::standalone::StandaloneError;
+use crate::Caller;
+use crate::ops::OpError;
+use crate::standalone::StandaloneError;
 
 impl ContainerOps {
     /// Removes the stopped containers that match `request`. Stops early if the client disconnects.

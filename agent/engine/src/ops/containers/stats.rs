@@ -12,10 +12,10 @@ use shoal_proto::v1::{
 use shoal_runtime::Usage;
 
 use super::{ContainerOps, inspect};
-use crate::engine::node::Node;
-use crate::engine::ops::usage::{host_memory, process_interfaces, process_traffic};
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::{StandaloneContainers, Target};
+use crate::node::Node;
+use crate::ops::usage::{host_memory, process_interfaces, process_traffic};
+use crate::ops::{OpError, OpStream};
+use crate::standalone::{StandaloneContainers, Target};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 

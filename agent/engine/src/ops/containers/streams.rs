@@ -19,10 +19,10 @@ use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt};
 
 use super::{ContainerOps, Target};
-use crate::engine::container::dns_clients;
-use crate::engine::node::Node;
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::{StandaloneContainer, StandaloneContainers};
+use crate::container::dns_clients;
+use crate::node::Node;
+use crate::ops::{OpError, OpStream};
+use crate::standalone::{StandaloneContainer, StandaloneContainers};
 
 /// Polling interval when following a log.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(50);

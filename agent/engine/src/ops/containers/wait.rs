@@ -4,9 +4,9 @@ use futures_util::{TryFutureExt as _, stream};
 use shoal_proto::v1::{WaitContainerRequest, WaitContainerResponse};
 
 use super::ContainerOps;
-use crate::engine::container::UNKNOWN_EXIT_CODE;
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::{StandaloneError, Target};
+use crate::container::UNKNOWN_EXIT_CODE;
+use crate::ops::{OpError, OpStream};
+use crate::standalone::{StandaloneError, Target};
 
 impl ContainerOps {
     /// Starts to wait immediately, before the returned stream is polled.

@@ -1,7 +1,7 @@
 //! Archive input from clients. A local file is read directly, and anything else is streamed.
 
-use crate::engine::Caller;
-use crate::engine::ops::OpError;
+use crate::Caller;
+use crate::ops::OpError;
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -12,10 +12,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::archive_input::ArchiveInput;
 use super::{BACKLOG, summary};
-use crate::engine::node::Node;
-use crate::engine::ops::{OpError, OpStream};
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::{Caller, task};
+use crate::node::Node;
+use crate::ops::{OpError, OpStream};
+use crate::standalone::StandaloneContainers;
+use crate::{Caller, task};
 
 /// Removes an image. If it is in use, the error lists the containers by name.
 pub(super) async fn remove(

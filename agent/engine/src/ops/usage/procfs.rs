@@ -14,27 +14,33 @@ const SECTOR_BYTES: u64 = 512;
 
 /// Cumulative traffic of a network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Interface {
-    pub(crate) name: String,
-    pub(crate) received_bytes: u64,
-    pub(crate) sent_bytes: u64,
+pub struct Interface {
+    pub name: String,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
 }
 
 /// Counters and capacity of the host.
 #[derive(Debug, Default)]
-pub(crate) struct HostSample {
-    pub(crate) cpus: u32,
+pub struct HostSample {
+    /// Number of online CPUs.
+    pub cpus: u32,
     /// CPU time spent running processes and interrupts.
-    pub(crate) cpu_seconds: f64,
-    pub(crate) memory_total_bytes: u64,
-    pub(crate) memory_available_bytes: u64,
+    pub cpu_seconds: f64,
+    /// `MemTotal` in /proc/meminfo.
+    pub memory_total_bytes: u64,
+    /// `MemAvailable` in /proc/meminfo.
+    pub memory_available_bytes: u64,
     /// External interfaces only. Bridges, tunnels and VLANs would count the same packets again.
-    pub(crate) interfaces: Vec<Interface>,
-    pub(crate) read_bytes: u64,
-    pub(crate) written_bytes: u64,
+    pub interfaces: Vec<Interface>,
+    /// Bytes read from physical disks.
+    pub read_bytes: u64,
+    /// Bytes written to physical disks.
+    pub written_bytes: u64,
     /// Size of the data directory's filesystem without reserved blocks, so that usage matches df(1).
-    pub(crate) disk_total_bytes: u64,
-    pub(crate) disk_available_bytes: u64,
+    pub disk_total_bytes: u64,
+    /// Free space on the data directory's filesystem.
+    pub disk_available_bytes: u64,
 }
 
 impl HostSample {

@@ -16,7 +16,7 @@ pub(super) fn plausible(value: f64) -> f64 {
 }
 
 /// Adds the plausible values of `share` to `total`.
-pub(crate) fn add_usage(total: &mut ResourceUsage, share: ResourceUsage) {
+pub fn add_usage(total: &mut ResourceUsage, share: ResourceUsage) {
     total.cpu_cores += plausible(share.cpu_cores);
     total.memory_bytes += plausible(share.memory_bytes);
     total.received_bytes_per_second += plausible(share.received_bytes_per_second);
@@ -27,7 +27,7 @@ pub(crate) fn add_usage(total: &mut ResourceUsage, share: ResourceUsage) {
 }
 
 /// Adds the usage of some of a service's tasks to `total`.
-pub(crate) fn add_service_usage(total: &mut ServiceUsage, share: &ServiceUsage) {
+pub fn add_service_usage(total: &mut ServiceUsage, share: &ServiceUsage) {
     let is_unlimited = |usage: &ServiceUsage| usage.tasks > 0 && usage.memory_limit_bytes == 0;
     total.memory_limit_bytes = match is_unlimited(total) || is_unlimited(share) {
         true => 0,

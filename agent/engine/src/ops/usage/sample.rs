@@ -4,43 +4,53 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use shoal_proto::Timestamp;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{ContainerRecord, ContainerSpec, ContainerStatus, Task, TaskState};
 use shoal_runtime::Usage;
 
 use super::procfs::{HostSample, Interface, process_interfaces};
 use super::volume_sizes::VolumeSize;
-use crate::engine::node::Node;
-use crate::engine::standalone::StandaloneContainers;
-use crate::engine::task;
+use crate::node::Node;
+use crate::standalone::StandaloneContainers;
+use crate::task;
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 /// Maximum number of interfaces per container. With `NET_ADMIN`, a container can create any number.
 const MAX_INTERFACES: usize = 64;
 
 /// The node's counters at one instant.
 #[derive(Debug)]
-pub(crate) struct Sample {
+pub struct Sample {
     pub(super) taken_at: Instant,
-    pub(crate) host: HostSample,
-    pub(crate) containers: Vec<ContainerSample>,
+    /// The host's counters.
+    pub host: HostSample,
+    /// The running containers.
+    pub containers: Vec<ContainerSample>,
     /// The most recently measured volume sizes.
-    pub(crate) volumes: Arc<Vec<VolumeSize>>,
+    pub volumes: Arc<Vec<VolumeSize>>,
 }
 
 /// The counters of a running container. `stack`, `service` and `slot` are empty for a standalone
 /// container.
 #[derive(Debug, Default)]
-pub(crate) struct ContainerSample {
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) image: String,
-    pub(crate) stack: String,
-    pub(crate) service: String,
-    pub(crate) slot: String,
-    pub(crate) started_at: Timestamp,
-    pub(crate) cgroup: Usage,
+pub struct ContainerSample {
+    /// The container or task ID.
+    pub id: String,
+    /// The container name.
+    pub name: String,
+    /// The image name, without a digest.
+    pub image: String,
+    /// The stack name.
+    pub stack: String,
+    /// The full service name.
+    pub service: String,
+    /// The slot number.
+    pub slot: String,
+    /// The start time of the current run.
+    pub started_at: Timestamp,
+    /// The counters of the container's cgroup.
+    pub cgroup: Usage,
     /// Empty if the container shares a network namespace, whose traffic is counted for its owner.
-    pub(crate) interfaces: Vec<Interface>,
+    pub interfaces: Vec<Interface>,
 }
 
 impl Sample {

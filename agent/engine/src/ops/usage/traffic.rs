@@ -62,7 +62,7 @@ fn increase<const N: usize>(before: Option<[u64; N]>, after: [u64; N]) -> [u64; 
 }
 
 /// Adds one node's traffic to `total`.
-pub(crate) fn add(total: &mut RouteTraffic, share: &RouteTraffic) {
+pub fn add(total: &mut RouteTraffic, share: &RouteTraffic) {
     total.requests_per_second += plausible(share.requests_per_second);
     total.client_errors_per_second += plausible(share.client_errors_per_second);
     total.server_errors_per_second += plausible(share.server_errors_per_second);
@@ -73,7 +73,7 @@ pub(crate) fn add(total: &mut RouteTraffic, share: &RouteTraffic) {
 }
 
 /// Fills in the latency percentiles from the histogram.
-pub(crate) fn with_percentiles(route: RouteTraffic) -> RouteTraffic {
+pub fn with_percentiles(route: RouteTraffic) -> RouteTraffic {
     let [latency_p50_seconds, latency_p95_seconds, latency_p99_seconds] =
         [0.5, 0.95, 0.99].map(|fraction| quantile(&route.latency_buckets, fraction));
     RouteTraffic { latency_p50_seconds, latency_p95_seconds, latency_p99_seconds, ..route }

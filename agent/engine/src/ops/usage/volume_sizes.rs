@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::engine::node::Node;
-use crate::engine::ops::directory_size::dir_size;
+use crate::node::Node;
+use crate::ops::directory_size::dir_size;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -12,9 +12,9 @@ const PAUSE_FACTOR: u32 = 500;
 
 /// The size of a named volume on the node's own disk.
 #[derive(Debug)]
-pub(crate) struct VolumeSize {
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
+pub struct VolumeSize {
+    pub name: String,
+    pub bytes: u64,
     /// Full names of the services that use this copy.
     pub(super) services: Vec<String>,
 }

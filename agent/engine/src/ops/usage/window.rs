@@ -11,14 +11,14 @@ use shoal_proto::v1::{GetUsageHistoryRequest, GetUsageHistoryResponse, ResourceU
 
 use super::history::{COARSE, FINE, Resolution};
 use super::{add_usage, unix_seconds};
-use crate::engine::ops::OpError;
+use crate::ops::OpError;
 
 /// Seconds after the start of an interval by which all nodes have a sample for it. A sum over only
 /// some nodes would appear as a drop at the end of a chart.
 const SETTLE_SECONDS: i64 = FINE.step + 2;
 
 /// Sums of usage for each interval of a period.
-pub(crate) struct Window {
+pub struct Window {
     pub(super) resolution: Resolution,
     starts: RangeInclusive<i64>,
     sums: BTreeMap<i64, ResourceUsage>,
@@ -29,7 +29,7 @@ impl Window {
     ///
     /// # Errors
     /// Fails if the requested range is not positive or exceeds the history.
-    pub(crate) fn new(request: &GetUsageHistoryRequest, now: SystemTime) -> Result<Self, OpError> {
+    pub fn new(request: &GetUsageHistoryRequest, now: SystemTime) -> Result<Self, OpError> {
         let range = request.range.map_or(FINE.retention, |range| range.seconds);
         if !(1..=COARSE.retention).contains(&range) {
             return Err(OpError::Invalid(format!(
@@ -42,13 +42,14 @@ impl Window {
     }
 
     /// Adds `usage` to the interval that begins at Unix time `start`, if the window has it.
-    pub(crate) fn add(&mut self, start: i64, usage: ResourceUsage) {
+    pub fn add(&mut self, start: i64, usage: ResourceUsage) {
         if self.starts.contains(&start) && start % self.resolution.step == 0 {
             add_usage(self.sums.entry(start).or_default(), usage);
         }
     }
 
-    pub(crate) fn into_response(self) -> GetUsageHistoryResponse {
+    /// Returns the sums as a time series.
+    pub fn into_response(self) -> GetUsageHistoryResponse {
         let point = |(seconds, usage)| UsagePoint {
             time: Some(Timestamp { seconds, nanos: 0 }),
             usage: Some(usage),

@@ -7,9 +7,9 @@ use shoal_proto::v1::{
 };
 
 use super::VolumeOps;
-use crate::engine::Caller;
-use crate::engine::node::VolumeError;
-use crate::engine::ops::OpError;
+use crate::Caller;
+use crate::ops::OpError;
+use crate::volume::VolumeError;
 
 impl VolumeOps {
     /// Removes the unused volumes that match `request`. Stops early if the client disconnects.

@@ -12,8 +12,8 @@ use shoal_proto::v1::{
 };
 
 use super::{Assigned, stable_address};
-use crate::engine::container::{self, etc_files};
-use crate::engine::node::port;
+use crate::container::{self, etc_files};
+use crate::node::port;
 
 impl Assigned {
     /// Returns the desired network state. The callbacks supply node-allocated ports and peer

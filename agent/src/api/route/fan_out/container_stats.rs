@@ -12,7 +12,6 @@ use tonic::Status;
 use super::listing::Listing as _;
 use super::{Call, Messages, QUERY_TIMEOUT, Selection, Target};
 use crate::cluster::role::Role;
-use crate::engine::ops::OpError;
 
 /// Minimum time between responses, in case all nodes fail immediately.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +57,7 @@ impl Call {
                     (node, found.task.id.to_string())
                 }
                 None => {
-                    let container = self.nodes.standalone.target(name).map_err(OpError::from)?;
+                    let container = self.nodes.standalone.target(name)?;
                     (self.local(), container.id().to_owned())
                 }
             };

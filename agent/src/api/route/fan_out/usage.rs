@@ -8,13 +8,13 @@ use std::time::SystemTime;
 
 use shoal_core::lookup;
 use shoal_core::store::{Service, Store};
+use shoal_engine::usage::{Window, add_service_usage, add_usage, traffic};
 use shoal_manager::not_found;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{self, ResourceUsage, RouteTraffic, ServiceUsage};
 use tonic::Status;
 
 use super::{Call, QUERY_TIMEOUT, Selection, Target};
-use crate::engine::ops::usage::{Window, add_service_usage, add_usage, traffic};
 
 /// The usage of each selected service, with the nodes that have its tasks.
 type Services = BTreeMap<String, (ServiceUsage, BTreeSet<NodeId>)>;

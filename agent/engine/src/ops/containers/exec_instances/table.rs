@@ -9,7 +9,7 @@ use prost::Message as _;
 use shoal_proto::v1::{CreateExecRequest, TerminalSize};
 use tokio::sync::watch;
 
-use crate::engine::ops::OpError;
+use crate::ops::OpError;
 
 /// How long an instance that is not running is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);

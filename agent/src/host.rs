@@ -1,0 +1,36 @@
+//! Prepares the host for the daemon: its directories, identity, logging and kernel limits.
+
+pub(crate) mod data_version;
+pub(crate) mod dir_lock;
+pub(crate) mod dir_permissions;
+pub(crate) mod heap;
+pub(crate) mod identity;
+pub(crate) mod logging;
+pub(crate) mod private_dirs;
+pub(crate) mod systemd;
+
+use std::fs;
+
+pub(crate) use shoal_engine::host::{boot_id, name, random_bits, user};
+pub(crate) use shoal_files::kernel_file::read_lossy;
+
+/// Minimum values for limits that all containers share and whose defaults are too low: AIO slots,
+/// inotify instances and epoll watches. The agent and the proxy stop serving if epoll watches run
+/// out. The memory used is charged to the container.
+const SYSCTL_MINIMUMS: [(&str, u64); 3] = [
+    ("/proc/sys/fs/aio-max-nr", 1 << 20),
+    ("/proc/sys/fs/inotify/max_user_instances", 8192),
+    ("/proc/sys/fs/epoll/max_user_watches", 1 << 30),
+];
+
+/// Raises the shared sysctl limits that are below their minimum.
+pub(crate) fn raise_sysctl_limits() {
+    for (path, minimum) in SYSCTL_MINIMUMS {
+        let now = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
+        if now.is_some_and(|now: u64| now < minimum)
+            && let Err(error) = fs::write(path, minimum.to_string())
+        {
+            tracing::warn!(path, %error, "cannot raise the sysctl to {minimum}; containers may exhaust this shared limit");
+        }
+    }
+}
