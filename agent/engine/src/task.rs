@@ -259,7 +259,7 @@ impl Tasks {
             let task = node.leaving().remove(&id);
             let status = node.statuses.status(&id).unwrap_or_default();
             if let Some(task) = task.filter(|_| !status.container_id.is_empty()) {
-                emit_event(&node, &task, "destroy", &[]);
+                emit_event(&node.events, &task, "destroy", &[]);
             }
             node.ingress_drain.remove(&id);
             cleanup::purge(&node, &id).await;

@@ -62,7 +62,7 @@ pub(super) async fn refuse(node: &Node, params: &CreateParams<'_>) -> Result<(),
     let Some(own) = ServiceInstance::new(params) else { return Ok(()) };
     for other in tokio::task::block_in_place(|| own.register(node)) {
         let Some(source) = own.sources.intersection(&other.sources).next() else { continue };
-        if may_run(node, &other.id).await {
+        if may_run(&node.runtime, &other.id).await {
             let ServiceInstance { project, service, .. } = &own;
             let (kind, command) = match other.is_task {
                 true => ("stack", format!("ctl stack rm {project}")),

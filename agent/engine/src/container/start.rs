@@ -7,7 +7,7 @@ use shoal_image::Snapshot;
 use shoal_network::{AttachRequest, NetworkError};
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
-use shoal_runtime::{ContainerState, Namespace, RuntimeError};
+use shoal_runtime::{ContainerState, Namespace, Runtime, RuntimeError};
 
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
@@ -111,16 +111,16 @@ pub(crate) async fn attach(
 /// # Errors
 ///
 /// Returns an error if the container does not exist or its shim does not respond.
-pub(crate) async fn state(node: &Node, id: &str) -> Result<ContainerState, RuntimeError> {
-    let (runtime, id) = (node.runtime.clone(), id.to_owned());
+pub(crate) async fn state(runtime: &Runtime, id: &str) -> Result<ContainerState, RuntimeError> {
+    let (runtime, id) = (runtime.clone(), id.to_owned());
     blocking(move || runtime.state(&id)).await
 }
 
 /// Returns whether the container is running or its shim is unresponsive, which a container can
 /// cause.
-pub(crate) async fn may_run(node: &Node, id: &str) -> bool {
+pub(crate) async fn may_run(runtime: &Runtime, id: &str) -> bool {
     matches!(
-        state(node, id).await,
+        state(runtime, id).await,
         Ok(ContainerState::Running { .. }) | Err(RuntimeError::Shim { .. })
     )
 }

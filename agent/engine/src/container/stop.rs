@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::signal;
 use shoal_proto::v1::{ContainerSpec, Hook};
+use shoal_runtime::Runtime;
 
 use super::hook;
 use super::start::blocking;
@@ -65,34 +66,38 @@ pub(crate) async fn stop<F: Future<Output = ()>>(
             return;
         }
     }
-    kill(node, id, exited).await;
+    kill(&node.runtime, id, exited).await;
 }
 
 /// Repeatedly kills all of the container's processes until `exited` completes.
-pub(crate) async fn kill<F: Future<Output = ()>>(node: &Node, id: &str, exited: impl Fn() -> F) {
+pub(crate) async fn kill<F: Future<Output = ()>>(
+    runtime: &Runtime,
+    id: &str,
+    exited: impl Fn() -> F,
+) {
     // Retry in case the container is in the middle of a restart.
     loop {
-        let (runtime, name) = (node.runtime.clone(), id.to_owned());
-        let killed = blocking(move || runtime.kill_all(&name)).await;
+        let (owned, name) = (runtime.clone(), id.to_owned());
+        let killed = blocking(move || owned.kill_all(&name)).await;
         if tokio::time::timeout(KILL_RETRY_INTERVAL, exited()).await.is_ok() {
             return;
         }
         if let Err(error) = killed {
             tracing::warn!(container.id = id, %error, "cannot kill the container; retrying");
         }
-        release_killed(node).await;
+        release_killed(runtime).await;
     }
 }
 
 /// Waits for a killed container to exit.
-pub(crate) async fn wait_killed<F: Future<Output = ()>>(node: &Node, exited: impl Fn() -> F) {
+pub(crate) async fn wait_killed<F: Future<Output = ()>>(runtime: &Runtime, exited: impl Fn() -> F) {
     while tokio::time::timeout(KILL_RETRY_INTERVAL, exited()).await.is_err() {
-        release_killed(node).await;
+        release_killed(runtime).await;
     }
 }
 
-async fn release_killed(node: &Node) {
-    let runtime = node.runtime.clone();
+async fn release_killed(runtime: &Runtime) {
+    let runtime = runtime.clone();
     // The caller retries on failure.
     let _ = tokio::task::spawn_blocking(move || runtime.release_killed()).await;
 }
@@ -100,11 +105,11 @@ async fn release_killed(node: &Node) {
 /// Sends a signal to a container's main process. SIGKILL goes to all processes, because the main
 /// one may be unresponsive.
 pub(crate) async fn send_signal(
-    node: &Node,
+    runtime: &Runtime,
     id: &str,
     number: i32,
 ) -> Result<(), shoal_runtime::RuntimeError> {
-    let (runtime, id) = (node.runtime.clone(), id.to_owned());
+    let (runtime, id) = (runtime.clone(), id.to_owned());
     let is_kill = number == Signal::SIGKILL as i32;
     blocking(move || if is_kill { runtime.kill_all(&id) } else { runtime.signal(&id, number) })
         .await

@@ -237,7 +237,8 @@ impl ContainerOps {
                 return self.persist_and_reply(container).await;
             }
             Target::Task(task) => {
-                let killed = crate::container::send_signal(self.node(), &task.id, number).await;
+                let killed =
+                    crate::container::send_signal(&self.node().runtime, &task.id, number).await;
                 killed?;
             }
         }

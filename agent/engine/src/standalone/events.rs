@@ -27,7 +27,7 @@ impl StandaloneContainers {
     pub(crate) fn emit_target_event(&self, target: &Target, action: &str, more: &[(&str, String)]) {
         match target {
             Target::Standalone(container) => self.emit_event(container, action, more),
-            Target::Task(task) => task::emit_event(self.node(), task, action, more),
+            Target::Task(task) => task::emit_event(&self.node().events, task, action, more),
         }
     }
 

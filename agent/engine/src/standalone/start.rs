@@ -251,7 +251,7 @@ impl StandaloneContainers {
         if !record.restarting || matches!(state.status(), Running | Paused) {
             return;
         }
-        let (pid, started_at) = match container::state(self.node(), &container.id).await {
+        let (pid, started_at) = match container::state(&self.node().runtime, &container.id).await {
             Ok(ContainerState::Running { pid, started_at }) => (pid, started_at),
             // Make sure that this is not the previous run's exit.
             Ok(ContainerState::Exited(exit))

@@ -176,14 +176,14 @@ impl StandaloneContainers {
         if is_between_runs {
             // The container may be starting.
             let is_over = |_: &_| !container.may_run() || is_replaced();
-            container::kill(self.node(), &container.id, || async {
+            container::kill(&self.node().runtime, &container.id, || async {
                 drop(container.wait_until(is_over).await)
             })
             .await;
             return Ok(());
         }
         self.emit_event(container, "kill", &[("signal", number.to_string())]);
-        match container::send_signal(self.node(), &container.id, number).await {
+        match container::send_signal(&self.node().runtime, &container.id, number).await {
             // The container has just exited by itself.
             Ok(()) | Err(RuntimeError::Missing(_)) => {}
             Err(error) => return Err(StandaloneError::Failed(error.to_string())),
@@ -192,7 +192,7 @@ impl StandaloneContainers {
             // Wait for the exit, as Docker does. A following start would otherwise find the
             // container still running.
             let is_over = |_: &_| !container.is_up() || is_replaced();
-            let killed = container::wait_killed(self.node(), || async {
+            let killed = container::wait_killed(&self.node().runtime, || async {
                 drop(container.wait_until(is_over).await)
             });
             if tokio::time::timeout(KILL_TIMEOUT, killed).await.is_err() {

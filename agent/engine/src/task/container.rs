@@ -238,7 +238,7 @@ pub(super) async fn start(
     for companion in task.colocated_tasks.iter().filter(|one| is_within(&one.task_id)) {
         // If the other task has just exited, both are recreated. Fail rather than reject, since
         // this task's spec is valid.
-        let state = container::state(node, &companion.task_id).await;
+        let state = container::state(&node.runtime, &companion.task_id).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             return Err(TaskError::Failed(missing_companion(&companion.service), 137));
         }
@@ -260,7 +260,7 @@ pub(super) async fn start(
         if task.spec.as_ref().is_some_and(|spec| spec.fenced) {
             let mut desired = desired.clone();
             tokio::select! {
-                begun = fencing::grant(node, &task.id) => begun?,
+                begun = fencing::grant(&node.lease, &node.runtime, &task.id) => begun?,
                 true = async { desired.wait_for(is_unwanted).await.is_ok() } => {}
             }
         }

@@ -2,17 +2,22 @@
 
 use shoal_proto::v1::{Health, Task, TaskState, TaskStatus};
 
-use crate::node::Node;
+use crate::node::EventLog;
 
 /// Records an event of a task's container.
-pub(crate) fn emit_event(node: &Node, task: &Task, action: &str, more: &[(&str, String)]) {
+pub(crate) fn emit_event(events: &EventLog, task: &Task, action: &str, more: &[(&str, String)]) {
     let Some(spec) = task.spec.as_ref().and_then(|spec| spec.container.as_ref()) else { return };
     let labels = super::labels(task, spec.labels.clone());
-    node.events.add_container(action, (&task.id, &super::name(task)), &spec.image, labels, more);
+    events.add_container(action, (&task.id, &super::name(task)), &spec.image, labels, more);
 }
 
 /// Records the events for a change of a task's status.
-pub(super) fn emit_changes(node: &Node, task: &Task, before: &TaskStatus, after: &TaskStatus) {
+pub(super) fn emit_changes(
+    events: &EventLog,
+    task: &Task,
+    before: &TaskStatus,
+    after: &TaskStatus,
+) {
     let has_exited = before.pid != 0 && after.pid == 0;
     let became = |health| before.health() != health && after.health() == health;
     for (action, occurred) in [
@@ -23,11 +28,11 @@ pub(super) fn emit_changes(node: &Node, task: &Task, before: &TaskStatus, after:
         ("oom", has_exited && after.oom_killed),
     ] {
         if occurred {
-            emit_event(node, task, action, &[]);
+            emit_event(events, task, action, &[]);
         }
     }
     if has_exited {
         let code = after.exit_code.unwrap_or_default();
-        emit_event(node, task, "die", &[("exitCode", code.to_string())]);
+        emit_event(events, task, "die", &[("exitCode", code.to_string())]);
     }
 }

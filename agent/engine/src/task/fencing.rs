@@ -4,27 +4,27 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use shoal_runtime::{RuntimeError, uptime};
+use shoal_runtime::{Runtime, RuntimeError, uptime};
 
 use crate::container::blocking;
-use crate::node::Node;
+use crate::node::Lease;
 
 /// Waits until the node has a valid lease, then sets it on a newly created container.
-pub(super) async fn grant(node: &Node, id: &str) -> Result<(), RuntimeError> {
-    let mut lease = node.lease.watch();
+pub(super) async fn grant(lease: &Lease, runtime: &Runtime, id: &str) -> Result<(), RuntimeError> {
+    let mut lease = lease.watch();
     let good = lease.wait_for(|until| until.is_some_and(|until| until > uptime())).await;
     // The node owns the sender and outlives this receiver.
     let until = good.ok().and_then(|until| *until).unwrap_or_default();
-    set(node, id, until).await
+    set(runtime, id, until).await
 }
 
 /// Extends a container's lease whenever the node's changes. Never returns.
-pub(super) async fn keep_renewed(node: &Node, id: &str) -> Infallible {
-    let mut lease = node.lease.watch();
+pub(super) async fn keep_renewed(lease: &Lease, runtime: &Runtime, id: &str) -> Infallible {
+    let mut lease = lease.watch();
     loop {
         let until = *lease.borrow_and_update();
         if let Some(until) = until
-            && let Err(error) = set(node, id, until).await
+            && let Err(error) = set(runtime, id, until).await
         {
             // The container does not exist yet, has exited, or will be killed when its lease
             // expires.
@@ -35,7 +35,7 @@ pub(super) async fn keep_renewed(node: &Node, id: &str) -> Infallible {
     }
 }
 
-async fn set(node: &Node, id: &str, until: Duration) -> Result<(), RuntimeError> {
-    let (runtime, id) = (node.runtime.clone(), id.to_owned());
+async fn set(runtime: &Runtime, id: &str, until: Duration) -> Result<(), RuntimeError> {
+    let (runtime, id) = (runtime.clone(), id.to_owned());
     blocking(move || runtime.set_lease(&id, until)).await
 }

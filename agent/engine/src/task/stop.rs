@@ -37,7 +37,7 @@ pub(crate) async fn stop_manually(
     restart: bool,
 ) -> Result<(), String> {
     let Task { id, service_name, slot, .. } = task;
-    if !container::may_run(node, id).await {
+    if !container::may_run(&node.runtime, id).await {
         return Err(format!(
             "{service_name}.{slot} is not running; use \"ctl service update --force \
              {service_name}\" to recreate the service's tasks"

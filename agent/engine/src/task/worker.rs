@@ -58,7 +58,7 @@ pub(super) async fn run(
     let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
     let outcome = tokio::select! {
         outcome = worker.execute() => outcome,
-        never = fencing::keep_renewed(&node, &id), if is_fenced => match never {},
+        never = fencing::keep_renewed(&node.lease, &node.runtime, &id), if is_fenced => match never {},
     };
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable.
@@ -137,7 +137,7 @@ impl Worker {
         if let Err(error) = self.node.statuses.save_status(&self.task.id, &self.status) {
             tracing::warn!(task.id = self.task.id, %error, "cannot save the task's status");
         }
-        events::emit_changes(&self.node, &self.task, &before, &self.status);
+        events::emit_changes(&self.node.events, &self.task, &before, &self.status);
     }
 
     fn spec(&self) -> ContainerSpec {
@@ -320,7 +320,7 @@ impl Worker {
     /// Returns the container's state, retrying while its shim is unresponsive, as on a busy host.
     async fn state(&self) -> Result<ContainerState, RuntimeError> {
         loop {
-            match crate::container::state(&self.node, &self.task.id).await {
+            match crate::container::state(&self.node.runtime, &self.task.id).await {
                 Err(error @ RuntimeError::Shim { .. }) => {
                     tracing::warn!(task.id = self.task.id, %error, "cannot query the container's state; retrying");
                     if *self.desired.borrow() > TaskState::Running {

@@ -79,7 +79,7 @@ pub(super) async fn commit(
         excluded: stubs.into_iter().map(str::to_owned).collect(),
     };
     let id = target.id();
-    let is_up = container::may_run(node, id).await;
+    let is_up = container::may_run(&node.runtime, id).await;
     let guard = match is_up && !request.no_pause && !node.runtime.is_paused(id) {
         true => Some(PauseGuard::new(&node.runtime, id).await?),
         false => None,

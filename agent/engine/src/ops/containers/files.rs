@@ -79,7 +79,7 @@ async fn start(
     let origins = container::origins(node, target.id(), &spec);
     let mut guard = None;
     loop {
-        let state = container::state(node, target.id()).await;
+        let state = container::state(&node.runtime, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
             let (spec, image) = described().map_err(OpError::Failed)?;
             for mount in &spec.mounts {
