@@ -119,6 +119,8 @@ struct Shared {
     /// The applied state. The lock serializes changes to rules, addresses and DNS zones.
     applied: Mutex<Applied>,
     proxy: Mutex<Proxy>,
+    /// IDs of the containers whose interfaces are being set up.
+    attaching: parking_lot::Mutex<BTreeSet<String>>,
     /// Background tasks that are deleting interfaces, by container ID.
     detaching: Mutex<BTreeMap<String, JoinHandle<()>>>,
     /// Whether the firewall rules were modified externally and could not be restored.
@@ -242,6 +244,7 @@ impl Engine {
                 are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
             }),
             proxy: Mutex::new(proxy),
+            attaching: parking_lot::Mutex::default(),
             detaching: Mutex::default(),
             are_rules_lost: AtomicBool::new(false),
             applied_networks: watch::Sender::default(),

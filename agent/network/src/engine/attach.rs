@@ -74,6 +74,22 @@ struct InterfacePlan {
     interfaces: Vec<Interface>,
 }
 
+/// Keeps route repair away from a container's interfaces until it is dropped.
+struct Attaching<'a>(&'a Shared, &'a str);
+
+impl<'a> Attaching<'a> {
+    fn begin(shared: &'a Shared, container: &'a str) -> Self {
+        shared.attaching.lock().insert(container.to_owned());
+        Self(shared, container)
+    }
+}
+
+impl Drop for Attaching<'_> {
+    fn drop(&mut self) {
+        self.0.attaching.lock().remove(self.1);
+    }
+}
+
 impl Engine {
     /// Reconciles a container's interfaces with `requests`, leaving matching ones unchanged.
     ///
@@ -108,6 +124,7 @@ impl Engine {
         };
         let plan = self.plan(container, &before, requests)?;
         let all = [plan.removed.as_slice(), plan.kept.as_slice(), plan.new.as_slice()].concat();
+        let _attaching = Attaching::begin(&self.shared, container);
         // Record the interfaces before creating them, so that a restarted agent can find them.
         fs::write(&path, interface_state::serialize(&all)).map_err(NetworkError::io(&path))?;
         let attached = self.attach_all(container, namespace, &plan).await;

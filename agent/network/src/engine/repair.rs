@@ -102,8 +102,11 @@ impl Engine {
         if !applied.route_events.take() && applied.are_routes_verified {
             return;
         }
-        let repaired = self.repair_container_routes(&desired).await;
-        applied.are_routes_verified = repaired.is_ok();
+        // Determine the routes before listing the existing ones, so that an attach that finishes in
+        // between does not look like a removal.
+        let (routes, is_complete) = self.container_routes(&desired);
+        let repaired = self.repair_container_routes(&desired, &routes).await;
+        applied.are_routes_verified = is_complete && repaired.is_ok();
         match repaired {
             Ok(false) => {}
             Ok(true) => {
@@ -113,19 +116,17 @@ impl Engine {
         }
     }
 
-    /// Restores missing gateway addresses and container routes. Returns whether any were missing.
-    async fn repair_container_routes(&self, desired: &Desired) -> Result<bool, NetworkError> {
-        let mut repaired = self.ensure_gateways(&desired.networks).await?;
-        let Shared { netlink, names, .. } = &*self.shared;
-        let existing: BTreeSet<(IpNet, u32)> = link::routes(netlink).await?.into_iter().collect();
-        let anchor = link::index(&names.anchor())?;
-        let gateways = desired.networks.iter().flat_map(Network::gateways);
-        for gateway in gateways.filter(|one| !existing.contains(&(one.trunc(), anchor))) {
-            link::add_subnet(netlink, anchor, gateway).await?;
-            repaired = true;
-        }
-        let mut routes = Vec::new();
+    /// Returns the routes that containers should have, and whether that covers all containers. A
+    /// container that is being attached is left out, because its interfaces are not ready.
+    fn container_routes(&self, desired: &Desired) -> (Vec<(IpAddr, u32)>, bool) {
+        let (mut routes, mut is_complete) = (Vec::new(), true);
         for container in &desired.containers {
+            // The lock keeps an attach from recording new interfaces before they are looked up.
+            let attaching = self.shared.attaching.lock();
+            if attaching.contains(&container.id) {
+                is_complete = false;
+                continue;
+            }
             // Containers that are not currently attached have no state file.
             let Ok(record) = fs::read_to_string(self.state_file(&container.id)) else { continue };
             let interfaces = interface_state::parse(&record);
@@ -136,9 +137,32 @@ impl Engine {
                 routes.extend(interface.addresses.iter().map(|address| (*address, device)));
             }
         }
-        for (address, device) in missing(&routes, &existing) {
-            veth::add_host_route(netlink, device, address).await?;
+        (routes, is_complete)
+    }
+
+    /// Restores missing gateway addresses and container routes. Returns whether any were missing.
+    async fn repair_container_routes(
+        &self,
+        desired: &Desired,
+        routes: &[(IpAddr, u32)],
+    ) -> Result<bool, NetworkError> {
+        let mut repaired = self.ensure_gateways(&desired.networks).await?;
+        let Shared { netlink, names, .. } = &*self.shared;
+        let existing: BTreeSet<(IpNet, u32)> = link::routes(netlink).await?.into_iter().collect();
+        let anchor = link::index(&names.anchor())?;
+        let gateways = desired.networks.iter().flat_map(Network::gateways);
+        for gateway in gateways.filter(|one| !existing.contains(&(one.trunc(), anchor))) {
+            link::add_subnet(netlink, anchor, gateway).await?;
             repaired = true;
+        }
+        for (address, device) in missing(routes, &existing) {
+            match veth::add_host_route(netlink, device, address).await {
+                Ok(()) => repaired = true,
+                // The container is being detached. If the interface comes up again instead, that
+                // event causes another check.
+                Err(NetworkError::Netlink { source, .. }) if link::is_down_or_gone(&source) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(repaired)
     }

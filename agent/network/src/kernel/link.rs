@@ -183,6 +183,11 @@ pub(crate) fn exists_already(error: &rtnetlink::Error) -> bool {
     errno(error) == Some(nix::errno::Errno::EEXIST as i32)
 }
 
+/// Returns whether the error means that the interface is down or has been deleted.
+pub(crate) fn is_down_or_gone(error: &rtnetlink::Error) -> bool {
+    matches!(errno(error), Some(nix::libc::ENETDOWN | nix::libc::ENODEV))
+}
+
 /// Returns whether the error means that the object does not exist or that the kernel does not
 /// support its type.
 pub(crate) fn is_missing(error: &rtnetlink::Error) -> bool {

@@ -566,6 +566,30 @@ fn routing_state() -> BTreeSet<String> {
     lines.map(|line| line.trim().to_owned()).collect()
 }
 
+/// An interface is down for a moment whenever its container starts or stops.
+pub(crate) fn interface_that_is_down_does_not_fail_route_repair() {
+    const OTHER: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 10);
+    let route = |address: Ipv4Addr| run("ip", &["route", "show", &address.to_string()]);
+    let dir = tempfile::tempdir().unwrap();
+    fixture::block_on(async {
+        let (engine, _) = with_container(FirewallKind::Nftables, dir.path()).await;
+        let mut desired = desired();
+        let mut second = Container { id: "two".to_owned(), ..desired.containers[0].clone() };
+        second.attachments[0].address = OTHER;
+        desired.containers.push(second);
+        engine.apply(&desired).await.unwrap();
+        attach(&engine, "two", &idle(), OTHER).await;
+        let first = route(ADDRESS);
+        let device = first.split_whitespace().nth(2).unwrap();
+        run("ip", &["link", "set", device, "down"]);
+        run("ip", &["route", "del", &OTHER.to_string()]);
+        until("the other route is restored", || route(OTHER), |route| !route.is_empty()).await;
+        run("ip", &["link", "set", device, "up"]);
+        until("the first route is restored", || route(ADDRESS), |route| !route.is_empty()).await;
+        engine.remove_all().await.unwrap();
+    });
+}
+
 pub(crate) fn restores_deleted_routes_and_rules() {
     let _outside = neighbour("up0", "192.0.2");
     for kind in FIREWALLS {

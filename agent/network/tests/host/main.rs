@@ -52,6 +52,7 @@ const TESTS: &[(&str, fn())] = named![
     host_protection::neighbor_cannot_spoof_container_address,
     host_protection::does_not_forward_external_traffic,
     host_protection::restores_deleted_routes_and_rules,
+    host_protection::interface_that_is_down_does_not_fail_route_repair,
     host_protection::overlay_port_squatter_receives_nothing,
     host_protection::removing_network_disconnects_containers,
     upstream_dns::queries_follow_the_routes_of_the_client,
