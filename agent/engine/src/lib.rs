@@ -18,6 +18,7 @@ mod log_driver;
 mod log_shipper;
 mod node;
 mod ops;
+mod span;
 mod standalone;
 mod task;
 mod volume;

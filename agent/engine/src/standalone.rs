@@ -163,6 +163,13 @@ impl StandaloneContainer {
         lock(&self.record).state.clone().unwrap_or_default()
     }
 
+    fn span(&self) -> tracing::Span {
+        let record = lock(&self.record);
+        let config = record.config.as_ref();
+        let name = config.map_or("", |config| &config.name);
+        crate::span::task(config.and_then(|config| config.spec.as_ref()), name, &self.id)
+    }
+
     /// Returns whether a start or stop is in progress.
     fn is_transitioning(&self) -> bool {
         let record = lock(&self.record);

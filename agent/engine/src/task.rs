@@ -26,6 +26,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
+use tracing::{Instrument, Span};
 
 pub(crate) use assignments::{Assigned, mtu};
 pub use cleanup::collect_garbage;
@@ -318,6 +319,12 @@ fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
     task.ports.extend(fixed);
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
     let networks = assigned.networks().clone();
-    let handle = tokio::spawn(worker::run(node, task.clone(), networks, wanted));
+    let run = worker::run(node, task.clone(), networks, wanted);
+    let handle = tokio::spawn(run.instrument(span(&task)));
     Worker { task, desired, handle }
+}
+
+fn span(task: &Task) -> Span {
+    let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    crate::span::task(spec, &task.service_name, &task.id)
 }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::node::Node;
+use crate::span;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
@@ -218,7 +219,7 @@ async fn exec_check(node: &Node, id: &str, check: &Check) -> Result<(i32, String
     };
     let result = loop {
         let (runtime, id, request) = (node.runtime.clone(), id.to_owned(), request.clone());
-        match tokio::task::spawn_blocking(move || runtime.exec(&id, &request)).await {
+        match span::spawn_blocking(move || runtime.exec(&id, &request)).await {
             // The agent running out of descriptors does not make the container unhealthy.
             Ok(Err(shoal_runtime::RuntimeError::Shim { source, .. }))
                 if source.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) =>

@@ -20,6 +20,7 @@ use super::docker_socket::SocketMounts;
 use super::mount_sources::{MountSources, normalize};
 use super::{image_mounts, secret_config_paths};
 use crate::node::Node;
+use crate::span;
 use crate::volume::Volumes;
 
 /// Removes `.` and `..` lexically, without resolving symlinks.
@@ -155,7 +156,7 @@ pub(crate) async fn prepare_volumes(
         let filled = node.runtime.populate_volumes(&rootfs, &provided, remove_tree);
         filled.map_err(|error| error.to_string())
     };
-    let provided = tokio::task::spawn_blocking(provide).await;
+    let provided = span::spawn_blocking(provide).await;
     provided.unwrap_or_else(|error| Err(format!("preparing volumes failed unexpectedly: {error}")))
 }
 

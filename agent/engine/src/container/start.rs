@@ -13,6 +13,7 @@ use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
 use super::{dns_clients, duplicate_service, image_mounts};
 use crate::node::{Node, disk};
+use crate::span;
 
 /// An error from starting a container. The caller must clean up.
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +74,7 @@ pub(crate) async fn start<T>(
         }
         error @ StartError::Exec { .. } => error,
     })?;
+    tracing::debug!("container created");
     if has_socket {
         // If the agent is stopping, its successor finds the socket.
         let _ = node.docker_sockets.created.send(params.id.to_owned());
@@ -87,6 +89,7 @@ pub(crate) async fn start<T>(
     let prepared = prepared.await.map_err(Into::into)?;
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
     let pid = blocking(move || runtime.start(&id)).await?;
+    tracing::debug!(pid, "started");
     Ok(Started { pid, args: args.unwrap_or_default(), prepared })
 }
 
@@ -129,7 +132,7 @@ pub(crate) async fn may_run(runtime: &Runtime, id: &str) -> bool {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+    span::spawn_blocking(work).await.unwrap_or_else(|error| {
         Err(RuntimeError::Setup(format!("the runtime call failed unexpectedly: {error}")))
     })
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::{StandaloneContainer, StandaloneContainers, lock};
+use crate::span;
 
 impl StandaloneContainers {
     /// Makes the container's configuration and desired state durable, unless they already are.
@@ -15,7 +16,7 @@ impl StandaloneContainers {
             return None;
         }
         let (this, target) = (self.clone(), standalone.clone());
-        let written = tokio::task::spawn_blocking(move || this.write_durably(&target)).await;
+        let written = span::spawn_blocking(move || this.write_durably(&target)).await;
         let error = written.map_err(io::Error::from).flatten().err()?;
         tracing::warn!(container.id = standalone.id, %error, "cannot sync the container's record to disk");
         Some(format!(

@@ -8,6 +8,7 @@ use oci_spec::image::ImageConfiguration;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
+use tracing::Instrument;
 
 use super::exit::{ExitAction, RequestTicket, Run};
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock, now, supervisor};
@@ -140,11 +141,15 @@ impl StandaloneContainers {
         attach: Option<bool>,
         run: Option<&Run>,
     ) -> Result<Option<Console>, StartFailed> {
-        let started = self.try_start(container, attach).await;
+        let span = container.span();
+        let started = self.try_start(container, attach).instrument(span.clone()).await;
         // Report the kill rather than the step that it interrupted.
         let started =
             started.map_err(|failure| if is_killed(container) { killed() } else { failure });
         if let Err(failure) = &started {
+            span.in_scope(|| {
+                tracing::debug!(exit_code = failure.code, error = failure.message, "failed")
+            });
             self.release(container).await;
             self.change_with_state(container, |record| {
                 let mut state = record.state.clone().unwrap_or_default();
@@ -172,6 +177,7 @@ impl StandaloneContainers {
         container: &Arc<StandaloneContainer>,
         attach: Option<bool>,
     ) -> Result<Option<Console>, StartFailed> {
+        tracing::debug!("starting");
         let node = self.node();
         let record = container.record();
         let config = record.config();
@@ -183,6 +189,7 @@ impl StandaloneContainers {
             node.images.snapshot(&container.id).await.map_err(|error| error.to_string())?;
         let (mut snapshot, _) =
             snapshot.ok_or_else(|| "the container's filesystem no longer exists".to_owned())?;
+        tracing::debug!(image.id = record.image_id, "image ready");
         // Unmounting would otherwise sync the host's filesystem for files that are then deleted.
         snapshot.is_volatile = config.auto_remove;
         let attachments = self.resolve_attachments(container).await?;

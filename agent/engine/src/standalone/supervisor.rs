@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use super::exit::{ExitAction, Run};
 use super::{StandaloneContainer, StandaloneContainers, now};
@@ -349,14 +350,17 @@ fn watch_health(
     if state.health() == Health::None {
         standalone.change_state(container, |state| state.set_health(Health::Starting));
     }
-    let (standalone, container) = (standalone.clone(), container.clone());
-    Some(tokio::spawn(async move {
+    let (span, standalone, container) = (container.span(), standalone.clone(), container.clone());
+    let watch = async move {
         let (verdicts, mut inbox) = mpsc::channel(1);
         let runs = health::run(standalone.node().clone(), container.id.clone(), check, verdicts);
         let listens = async {
             while let Some(verdict) = inbox.recv().await {
                 standalone.change_state(&container, |state| match verdict {
                     health::HealthUpdate::Healthy => {
+                        if state.health() != Health::Healthy {
+                            tracing::debug!("healthy");
+                        }
                         state.set_health(Health::Healthy);
                         state.health_output.clear();
                     }
@@ -369,7 +373,8 @@ fn watch_health(
             }
         };
         tokio::join!(runs, listens);
-    }))
+    };
+    Some(tokio::spawn(watch.instrument(span)))
 }
 
 #[cfg(test)]

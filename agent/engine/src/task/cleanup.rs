@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::container::{image_mounts, remove_layer};
 use crate::node::Node;
+use crate::span;
 
 /// How long to wait for log readers before deleting a log. Matches how long container output waits
 /// for a stalled reader.
@@ -34,7 +35,7 @@ async fn run_blocking<E: Display + Send + 'static>(
     what: &str,
     work: impl FnOnce() -> Result<(), E> + Send + 'static,
 ) {
-    match tokio::task::spawn_blocking(work).await {
+    match span::spawn_blocking(work).await {
         Ok(result) => log_failure(task, what, result),
         Err(error) => log_failure(task, what, Err(error)),
     }
@@ -52,7 +53,7 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
     run_blocking(task, "container", move || runtime.delete(&id)).await;
     node.log_shipper.container_stopped(task);
     let (volumes, id) = (node.clone(), task.to_owned());
-    let released = tokio::task::spawn_blocking(move || volumes.volumes.release(&id)).await;
+    let released = span::spawn_blocking(move || volumes.volumes.release(&id)).await;
     log_failure(task, "volume mounts", released);
     log_failure(task, "mounted images", image_mounts::release(node, task).await);
     log_failure(task, "interfaces", node.network.detach(task).await);
@@ -150,8 +151,7 @@ pub fn collect_garbage<'a>(
             release(node, id).await;
         }
         let (volumes, running) = (node.clone(), running.clone());
-        let released =
-            tokio::task::spawn_blocking(move || volumes.volumes.release_others(&running));
+        let released = span::spawn_blocking(move || volumes.volumes.release_others(&running));
         log_failure("", "volume mounts", released.await);
         for id in node.statuses.tasks().iter().filter(|id| !known.contains(*id)) {
             purge(node, id).await;

@@ -21,6 +21,7 @@ use super::{assignments, fencing, secrets_configs, template, volume_claims, volu
 use crate::container::{self, CreateParams, Sandbox, StartError, UnknownMode};
 use crate::host;
 use crate::node::{Node, port};
+use crate::span;
 
 fn rejected(error: impl ToString) -> TaskError {
     TaskError::Rejected(error.to_string())
@@ -284,7 +285,7 @@ pub(super) async fn start(
 
 /// Starts syncing the task's status and snapshot metadata, so that they survive a power failure.
 pub(super) fn sync_in_background(node: Node, task: String) -> tokio::task::JoinHandle<()> {
-    tokio::task::spawn_blocking(move || {
+    span::spawn_blocking(move || {
         let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
         if let Err(error) = synced {
             tracing::warn!(task.id = task, %error, "cannot sync the task's state; it may be lost in a power failure");

@@ -13,6 +13,7 @@ use shoal_proto::v1::{
 };
 
 use crate::node::Node;
+use crate::span;
 
 /// Name of the file that lists a running task's [`MountedSource`]s.
 const SOURCES_FILE: &str = "sources.json";
@@ -55,7 +56,7 @@ pub(super) async fn record_sources(node: &Node, task: &str, spec: &ContainerSpec
         return;
     }
     let dir = node.files_dir(task);
-    let saved = tokio::task::spawn_blocking(move || {
+    let saved = span::spawn_blocking(move || {
         let sources: Vec<_> = binds.into_iter().filter_map(MountedSource::read).collect();
         fs::create_dir_all(&dir)?;
         fs::write(dir.join(SOURCES_FILE), serde_json::to_vec(&sources)?)

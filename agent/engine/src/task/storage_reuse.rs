@@ -11,6 +11,7 @@ use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus
 
 use crate::container;
 use crate::node::Node;
+use crate::span;
 
 /// Lineage of a task that never had a container.
 const NO_LINEAGE: u64 = 0;
@@ -63,8 +64,7 @@ pub(super) async fn take_over(
     let sources = concurrent.iter().chain(&finished).map(|one| one.task_id.clone());
     for older in interim_task(node, task).into_iter().chain(sources) {
         let (volumes, from, to) = (node.clone(), older.clone(), task.id.clone());
-        let handed_over =
-            tokio::task::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
+        let handed_over = span::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
         handed_over
             .map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
@@ -98,7 +98,7 @@ pub(super) async fn take_over(
 /// Marks the inherited volumes that the task does not mount and keeps only for a rollback.
 async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
     let (node, id) = (node.clone(), task.id.clone());
-    let marked = tokio::task::spawn_blocking(move || {
+    let marked = span::spawn_blocking(move || {
         let mounted =
             mounts.iter().filter_map(|mount| container::volume(&node.volumes, &id, mount));
         node.volumes.mark_unmounted(&id, &mounted.collect::<Vec<_>>())

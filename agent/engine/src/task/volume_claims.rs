@@ -12,12 +12,13 @@ use tokio::sync::watch;
 use super::worker::TaskError;
 use crate::container;
 use crate::node::Node;
+use crate::span;
 
 /// Passes the assigned volume records to the volume store.
 pub(super) async fn apply_records(node: &Node, records: BTreeMap<String, ClusterVolume>) {
     let node = node.clone();
     let apply = move || node.volumes.apply_records(&node.id.to_string(), &records);
-    if let Err(error) = tokio::task::spawn_blocking(apply).await {
+    if let Err(error) = span::spawn_blocking(apply).await {
         tracing::error!(%error, "cannot apply the volume records");
     }
 }
@@ -64,7 +65,7 @@ pub(super) async fn fulfill(
         let Some(claim) = claim_of(task, mount) else { continue };
         let record = current(&records.borrow(), claim)?;
         let (node, id, spec, mount) = (node.clone(), task.id.clone(), spec.clone(), mount.clone());
-        let work = tokio::task::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));
+        let work = span::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));
         if work.await.map_err(|error| TaskError::Rejected(error.to_string()))?? {
             provided.push(claim);
         }

@@ -13,6 +13,7 @@ use shoal_proto::v1::{
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 use super::stop::stop;
 use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse};
@@ -54,6 +55,7 @@ pub(super) async fn run(
         worker.node.reports.put(&worker.task.id, worker.status.clone());
         return;
     }
+    tracing::debug!(slot = worker.task.slot, state = %worker.status.state(), "assigned");
     // Renew the lease in every state, because hooks and stopping can outlast it.
     let (node, id, is_fenced) = (worker.node.clone(), worker.task.id.clone(), worker.is_fenced());
     let outcome = tokio::select! {
@@ -173,6 +175,7 @@ impl Worker {
             prepared = Box::pin(container::prepare(&self.node, &self.task)) => prepared?,
             () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
+        tracing::debug!(image, image.id = %prepared.id, "image ready");
         // An update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
         self.report(TaskState::Ready, "ready");
@@ -360,8 +363,8 @@ impl Worker {
         let mut desired = self.desired.clone();
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
         let checks = check
-            .map(|check| tokio::spawn(health::run(self.node.clone(), id.clone(), check, verdicts)))
-            .map(AbortOnDropHandle::new);
+            .map(|check| health::run(self.node.clone(), id.clone(), check, verdicts))
+            .map(|run| AbortOnDropHandle::new(tokio::spawn(run.in_current_span())));
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
         let end = loop {
@@ -417,6 +420,7 @@ impl Worker {
         if health == self.status.health() {
             return None;
         }
+        tracing::debug!("{}", if health == Health::Healthy { "healthy" } else { "unhealthy" });
         self.status.set_health(health);
         self.was_never_healthy = !is_running && health == Health::Unhealthy;
         if is_running {
@@ -499,6 +503,7 @@ impl Worker {
             && (self.was_never_healthy || startup::is_in_progress(&self.status, ended_at));
         self.status.error = error;
         shorten(&mut self.status);
+        tracing::debug!(exit_code = self.status.exit_code, error = self.status.error, "{message}");
         self.set(SystemTime::now(), state, TaskActivity::None, message);
         self.save();
         cleanup::release_run(&self.node, &self.task.id).await;
