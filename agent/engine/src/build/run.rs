@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use shoal_image::Platform;
@@ -314,7 +315,7 @@ fn container_spec(command: &Command, memory_bytes: i64) -> ContainerSpec {
     }
 }
 
-fn mounts(node: &Node, command: &Command, relays: &mut Relays) -> Result<Vec<Mount>, String> {
+fn mounts(node: &Node, command: &Command, relays: &mut Relays) -> anyhow::Result<Vec<Mount>> {
     let mounts = command.mounts.iter().enumerate();
     mounts.map(|(number, mount)| build_mount(node, &command.id, number, mount, relays)).collect()
 }
@@ -325,7 +326,7 @@ fn build_mount(
     number: usize,
     mount: &CommandMount,
     relays: &mut Relays,
-) -> Result<Mount, String> {
+) -> anyhow::Result<Mount> {
     let target = Path::new(&mount.target);
     let built = match &mount.source {
         MountSource::Dir { path, is_writable } => {
@@ -345,7 +346,7 @@ fn build_mount(
         MountSource::File { data, mode, owner } => {
             let dir = node.payloads.task_dir(id);
             let path = write(&dir, number, data, *mode, *owner);
-            let path = path.map_err(|error| format!("{}: {error}", dir.display()))?;
+            let path = path.map_err(|error| anyhow!("{}: {error}", dir.display()))?;
             spec::mount("bind", &path, target, &["bind", "rprivate", "idmap", "ro"])
         }
         MountSource::Socket { to, mode, owner } => {
@@ -353,11 +354,11 @@ fn build_mount(
             let own = dir.join(format!("socket-{number}"));
             let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
             let created = created.and_then(|()| relays.add(&own, to, *mode, *owner));
-            created.map_err(|error| format!("cannot forward the ssh agent: {error}"))?;
+            created.map_err(|error| anyhow!("cannot forward the ssh agent: {error}"))?;
             spec::mount("bind", &own, target, &["bind", "rprivate", "idmap", "ro"])
         }
     };
-    built.map_err(|error| error.to_string())
+    Ok(built?)
 }
 
 /// Writes a file to the secrets tmpfs, where it stays until the command exits.

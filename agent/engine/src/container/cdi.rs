@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use serde::Deserialize;
 use shoal_proto::v1::{Mount, MountType};
 
@@ -97,14 +98,14 @@ pub(super) struct Hook {
 }
 
 /// Returns the combined container edits for the named devices.
-pub(super) fn edits(names: &[String]) -> Result<ContainerEdits, String> {
+pub(super) fn edits(names: &[String]) -> anyhow::Result<ContainerEdits> {
     if names.is_empty() {
         return Ok(ContainerEdits::default());
     }
     edits_from(&SPEC_DIRS.map(Path::new), names)
 }
 
-fn edits_from(dirs: &[&Path], names: &[String]) -> Result<ContainerEdits, String> {
+fn edits_from(dirs: &[&Path], names: &[String]) -> anyhow::Result<ContainerEdits> {
     let mut known: BTreeMap<String, ContainerEdits> = BTreeMap::new();
     let mut by_kind: BTreeMap<String, ContainerEdits> = BTreeMap::new();
     let mut unreadable = Vec::new();
@@ -132,10 +133,10 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> Result<ContainerEdits, String
             }
             let available = available.join(", ");
             let unreadable: String = unreadable.iter().map(|error| format!("; {error}")).collect();
-            return Err(format!(
+            bail!(
                 "CDI device {name:?} is not known on this node (/etc/cdi, /var/run/cdi); \
                  available devices: {available}{unreadable}"
-            ));
+            );
         };
         all.add(edits);
         // Apply each kind's common edits only once.
@@ -147,7 +148,7 @@ fn edits_from(dirs: &[&Path], names: &[String]) -> Result<ContainerEdits, String
         }
     }
     match all.hooks.iter().find(|hook| hook.hook_name != "createContainer") {
-        Some(hook) => Err(format!(
+        Some(hook) => Err(anyhow!(
             "a CDI device requires running {} as a {} hook; only createContainer is supported",
             hook.path.display(),
             hook.hook_name
@@ -197,9 +198,9 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Parses a spec file as YAML, which also covers JSON.
-fn read(path: &Path) -> Result<CdiSpec, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    serde_saphyr::from_str(&text).map_err(|error| error.to_string())
+fn read(path: &Path) -> anyhow::Result<CdiSpec> {
+    let text = std::fs::read_to_string(path)?;
+    Ok(serde_saphyr::from_str(&text)?)
 }
 
 #[cfg(test)]
@@ -224,7 +225,7 @@ devices:
       hooks: [{hookName: createContainer, path: /usr/bin/hook, args: [hook, update]}]
 "#;
 
-    fn resolve(files: &[(&str, &str)], names: &[&str]) -> Result<ContainerEdits, String> {
+    fn resolve(files: &[(&str, &str)], names: &[&str]) -> anyhow::Result<ContainerEdits> {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
             std::fs::write(dir.path().join(name), text).unwrap();
@@ -250,13 +251,15 @@ devices:
 
     #[test]
     fn unknown_device_error_lists_available_devices() {
-        let error =
-            resolve(&[("gpu.yaml", GPU), ("bad.json", "{")], &["vendor.com/gpu=7"]).unwrap_err();
+        let error = resolve(&[("gpu.yaml", GPU), ("bad.json", "{")], &["vendor.com/gpu=7"])
+            .unwrap_err()
+            .to_string();
         for word in ["vendor.com/gpu=7", "vendor.com/gpu=all", "bad.json"] {
             assert!(error.contains(word), "{word}: {error}");
         }
         let other = GPU.replace("createContainer", "poststop");
-        let error = resolve(&[("gpu.yaml", &other)], &["vendor.com/gpu=all"]).unwrap_err();
+        let error =
+            resolve(&[("gpu.yaml", &other)], &["vendor.com/gpu=all"]).unwrap_err().to_string();
         assert!(error.contains("poststop"), "{error}");
     }
 }

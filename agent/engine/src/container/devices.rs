@@ -4,6 +4,7 @@
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use rustix::fs::{FileType, Stat, fstat, major, minor};
 use shoal_files::symlink_safe_path::TracedPath;
 use shoal_files::{SafeDir, Walk, kind};
@@ -24,7 +25,7 @@ pub(super) fn resolve(
     spec: &ContainerSpec,
     cdi_devices: &[DeviceNode],
     sources: &MountSources<'_>,
-) -> Result<Vec<Device>, String> {
+) -> anyhow::Result<Vec<Device>> {
     let cdi_devices = cdi_devices.iter().map(|node| v1::Device {
         host_path: if node.host_path.is_empty() { &node.path } else { &node.host_path }.clone(),
         container_path: node.path.clone(),
@@ -35,54 +36,52 @@ pub(super) fn resolve(
     let mut devices = Vec::new();
     for wanted in spec.devices.iter().cloned().chain(cdi_devices).chain(all) {
         let source = sources.check_path(Path::new(&wanted.host_path));
-        let source = source.map_err(|message| format!("device: {message}"))?;
+        let source = source.map_err(|message| anyhow!("device: {message}"))?;
         devices.extend(expand(&wanted, &source)?);
     }
     Ok(devices)
 }
 
 /// Returns the major and minor numbers of the device at `path`.
-pub(super) fn number(path: &Path) -> Result<(i64, i64), String> {
+pub(super) fn number(path: &Path) -> anyhow::Result<(i64, i64)> {
     let found = rustix::fs::stat(path).map_err(std::io::Error::from);
-    let found = found.map_err(|error| format!("device {}: {error}", path.display()))?;
+    let found = found.map_err(|error| anyhow!("device {}: {error}", path.display()))?;
     let device = device(&found, PathBuf::new(), "");
-    Ok(device.ok_or_else(|| format!("{} is not a device", path.display()))?.number)
+    Ok(device.ok_or_else(|| anyhow!("{} is not a device", path.display()))?.number)
 }
 
 /// Resolves a device node, or all devices in a directory such as /dev/snd.
-fn expand(wanted: &v1::Device, source: &TracedPath) -> Result<Vec<Device>, String> {
+fn expand(wanted: &v1::Device, source: &TracedPath) -> anyhow::Result<Vec<Device>> {
     let path = &wanted.host_path;
-    let failed = |error: std::io::Error| format!("device {path}: {error}");
+    let failed = |error: std::io::Error| anyhow!("device {path}: {error}");
     let opened = source.open().map_err(failed)?;
     let found = fstat(&opened).map_err(|error| failed(error.into()))?;
     let (target, access) = target_and_access(wanted)?;
     if kind(&found) != FileType::Directory {
         let device = device(&found, target, &access);
-        return Ok(vec![device.ok_or_else(|| format!("{path} is not a device"))?]);
+        return Ok(vec![device.ok_or_else(|| anyhow!("{path} is not a device"))?]);
     }
     let all = list_devices(&opened, Path::new(path)).map_err(failed)?.into_iter();
     let devices: Vec<Device> =
         all.filter_map(|(below, found)| device(&found, target.join(below), &access)).collect();
     match devices.is_empty() {
-        true => Err(format!("{path} has no devices")),
+        true => Err(anyhow!("{path} has no devices")),
         false => Ok(devices),
     }
 }
 
 /// Returns the validated container path and access mode of a device.
-fn target_and_access(wanted: &v1::Device) -> Result<(PathBuf, String), String> {
+fn target_and_access(wanted: &v1::Device) -> anyhow::Result<(PathBuf, String)> {
     let target = match wanted.container_path.as_str() {
         "" => PathBuf::from(&wanted.host_path),
         target => PathBuf::from(target),
     };
     if !target.is_absolute() {
-        return Err(format!("device path {} is not absolute", target.display()));
+        bail!("device path {} is not absolute", target.display());
     }
     let access = if wanted.access.is_empty() { FULL_ACCESS } else { &wanted.access };
     if access.chars().any(|right| !FULL_ACCESS.contains(right)) {
-        return Err(format!(
-            "invalid device access {access:?}: expected a combination of r, w and m"
-        ));
+        bail!("invalid device access {access:?}: expected a combination of r, w and m");
     }
     Ok((target, access.to_owned()))
 }
@@ -126,7 +125,7 @@ fn list_devices(dir: &OwnedFd, path: &Path) -> std::io::Result<Vec<(PathBuf, Sta
 mod tests {
     use super::*;
 
-    fn lookup(host_path: &str, container_path: &str) -> Result<Vec<Device>, String> {
+    fn lookup(host_path: &str, container_path: &str) -> anyhow::Result<Vec<Device>> {
         let source = TracedPath::trace(Path::new(host_path)).unwrap();
         let (host_path, container_path) = (host_path.to_owned(), container_path.to_owned());
         expand(&v1::Device { host_path, container_path, access: "r".to_owned() }, &source)

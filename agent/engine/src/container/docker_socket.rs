@@ -25,12 +25,16 @@ impl SocketMounts {
     }
 
     /// Returns the OCI mounts.
-    pub(super) fn mounts(&self, node: &Node, id: &str) -> Result<Vec<OciMount>, String> {
+    pub(super) fn mounts(&self, node: &Node, id: &str) -> anyhow::Result<Vec<OciMount>> {
         let source = node.runtime.socket_path(id, &DockerSockets::file_name(self.role));
         let mount = |mount: &Mount| {
             let access = if mount.read_only { "ro" } else { "rw" };
-            spec::mount("bind", &source, Path::new(&mount.target), &["bind", "rprivate", access])
-                .map_err(|error| error.to_string())
+            Ok(spec::mount(
+                "bind",
+                &source,
+                Path::new(&mount.target),
+                &["bind", "rprivate", access],
+            )?)
         };
         self.mounts.iter().map(mount).collect()
     }
@@ -43,10 +47,10 @@ impl SocketMounts {
         rootfs: &Rootfs,
         user: &str,
         ids: Option<IdRange>,
-    ) -> Result<HeldSocket, String> {
+    ) -> anyhow::Result<HeldSocket> {
         let uid = match user {
             "" => 0,
-            _ => node.runtime.resolve_user(rootfs, user).map_err(|error| error.to_string())?.0,
+            _ => node.runtime.resolve_user(rootfs, user)?.0,
         };
         Ok(HeldSocket {
             name: DockerSockets::file_name(self.role),

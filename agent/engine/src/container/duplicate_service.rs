@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use super::runtime_request::CreateParams;
@@ -58,7 +59,7 @@ impl ServiceInstance {
 
 /// Refuses to start a task beside a running `docker compose` container of the same service, and the
 /// reverse, if both can write to the same volume or host path.
-pub(super) async fn refuse(node: &Node, params: &CreateParams<'_>) -> Result<(), String> {
+pub(super) async fn refuse(node: &Node, params: &CreateParams<'_>) -> anyhow::Result<()> {
     let Some(own) = ServiceInstance::new(params) else { return Ok(()) };
     for other in tokio::task::block_in_place(|| own.register(node)) {
         let Some(source) = own.sources.intersection(&other.sources).next() else { continue };
@@ -68,10 +69,10 @@ pub(super) async fn refuse(node: &Node, params: &CreateParams<'_>) -> Result<(),
                 true => ("stack", format!("ctl stack rm {project}")),
                 false => ("Compose project", format!("docker compose -p {project} down")),
             };
-            return Err(format!(
+            bail!(
                 "service {service} of the {kind} {project} is already running with {source}; run \
                  \"{command}\" first, which keeps named volumes"
-            ));
+            );
         }
     }
     Ok(())

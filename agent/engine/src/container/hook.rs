@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use shoal_proto::v1::Hook;
 use shoal_runtime::{ExecRequest, ExecResult};
 
@@ -27,7 +28,7 @@ pub(crate) async fn run(
     kind: &str,
     hooks: &[Hook],
     limit: Option<Duration>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for (number, hook) in (1..).zip(hooks) {
         // Viewers can read task errors, and the arguments may contain credentials.
         let name =
@@ -58,7 +59,7 @@ pub(crate) async fn run(
             // In a shared PID namespace, only the shim kills the hook when the container exits, so
             // handle a lost shim.
             Ok(None) = node.runtime.wait(id) => {
-                return Err(format!("{name}: the container has exited"));
+                bail!("{name}: the container has exited");
             }
         };
         let reason = match result {
@@ -67,7 +68,7 @@ pub(crate) async fn run(
             Ok(Ok(result)) => failure(result.exit_code, &node.payloads.redact(id, &result.output)),
             Ok(Err(error)) => error.to_string(),
         };
-        return Err(format!("{name}: {reason}"));
+        bail!("{name}: {reason}");
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::str::FromStr;
 
+use anyhow::anyhow;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use shoal_image::{Digest, Image, ImageError, Platform, Reference, RegistryCredentials};
@@ -57,8 +58,8 @@ pub(crate) async fn ensure(
     node: &Node,
     name: &str,
     credentials: &RegistryCredentials,
-) -> Result<Image, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("the mounted image {name}: {error}");
+) -> anyhow::Result<Image> {
+    let failed = |error: &dyn std::fmt::Display| anyhow!("the mounted image {name}: {error}");
     match resolve_local(node, name).await.map_err(|error| failed(&error))? {
         Some(image) => {
             let checked = node.images.authorize(&image.id, name, credentials).await;
@@ -79,15 +80,14 @@ pub(super) async fn pin(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     limits: &[ImageLimit],
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for mount in
         effective_mounts(spec, image)?.iter().filter(|one| one.r#type() == MountType::Image)
     {
         // A task's images were already pulled with the service's credentials.
         let credentials = limited(node.registry_auth(None), limits, &mount.source);
         let mounted = ensure(node, &mount.source, &credentials).await?;
-        let pinned = node.images.prepare_snapshot(&snapshot_key(id, mount), &mounted).await;
-        pinned.map_err(|error| error.to_string())?;
+        node.images.prepare_snapshot(&snapshot_key(id, mount), &mounted).await?;
     }
     Ok(())
 }
@@ -110,12 +110,11 @@ fn snapshot_key(container: &str, mount: &Mount) -> String {
 }
 
 /// Returns the OCI mount for a pinned image.
-pub(super) fn mount(node: &Node, container: &str, mount: &Mount) -> Result<OciMount, String> {
+pub(super) fn mount(node: &Node, container: &str, mount: &Mount) -> anyhow::Result<OciMount> {
     let layers = node.images.layers(&snapshot_key(container, mount));
     let layers =
-        layers.ok_or_else(|| format!("the mounted image {} no longer exists", mount.source))?;
-    let built = spec::image(&mount.source, &layers, &mount.subpath, Path::new(&mount.target));
-    built.map_err(|error| error.to_string())
+        layers.ok_or_else(|| anyhow!("the mounted image {} no longer exists", mount.source))?;
+    Ok(spec::image(&mount.source, &layers, &mount.subpath, Path::new(&mount.target))?)
 }
 
 #[cfg(test)]

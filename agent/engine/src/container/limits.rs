@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::bail;
 use shoal_proto::v1::{ContainerLimits, DeviceLimit};
 use shoal_runtime::spec::{BlockIo, ContainerOptions, DeviceRate};
 
@@ -18,16 +19,16 @@ const MIN_MEMORY: i64 = 6 << 20;
 pub(crate) fn apply_limits(
     options: &mut ContainerOptions,
     limits: &ContainerLimits,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let swap = limits.memory_swap_bytes;
     if swap > 0 && swap < limits.memory_bytes {
-        return Err("the memory-swap limit must not be lower than the memory limit".to_owned());
+        bail!("the memory-swap limit must not be lower than the memory limit");
     }
     if limits.memory_bytes > 0 && limits.memory_bytes < MIN_MEMORY {
-        return Err("the memory limit must be at least 6m".to_owned());
+        bail!("the memory limit must be at least 6m");
     }
     if limits.nano_cpus > 0 && limits.cpu_quota > 0 {
-        return Err("cpus and cpu-quota cannot both be set".to_owned());
+        bail!("cpus and cpu-quota cannot both be set");
     }
     options.memory_limit = limits.memory_bytes;
     options.memory_swap = swap;
@@ -43,7 +44,7 @@ pub(crate) fn apply_limits(
     options.memory_swappiness = limits.memory_swappiness;
     let block_io = limits.block_io.clone().unwrap_or_default();
     if block_io.weight != 0 && !(10..=1000).contains(&block_io.weight) {
-        return Err(format!("block I/O weight {} is not between 10 and 1000", block_io.weight));
+        bail!("block I/O weight {} is not between 10 and 1000", block_io.weight);
     }
     options.block_io = BlockIo {
         weight: block_io.weight as u16,
@@ -56,7 +57,7 @@ pub(crate) fn apply_limits(
     Ok(())
 }
 
-fn rates(limits: &[DeviceLimit]) -> Result<Vec<DeviceRate>, String> {
+fn rates(limits: &[DeviceLimit]) -> anyhow::Result<Vec<DeviceRate>> {
     let one = |limit: &DeviceLimit| {
         let number = devices::number(Path::new(&limit.path))?;
         Ok(DeviceRate { device: number, rate: limit.rate })

@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use shoal_files::MountTable;
 use shoal_files::shared_dirs::{SharedDirs, is_system_dir};
 use shoal_files::symlink_safe_path::{Symlink, TracedPath};
@@ -59,7 +60,7 @@ struct HostSource<'a> {
     path: PathBuf,
     /// The resolved but unchecked path. A resolution error is reported only when the source is
     /// used.
-    traced: Result<TracedPath, String>,
+    traced: anyhow::Result<TracedPath>,
 }
 
 impl HostSource<'_> {
@@ -89,7 +90,7 @@ impl<'a> MountSources<'a> {
         container: &str,
         all: &'a [Mount],
         spec: &ContainerSpec,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let source = |mount: &'a Mount| {
             let path = normalize(match mount.r#type() {
                 MountType::Bind => PathBuf::from(&mount.source),
@@ -101,7 +102,7 @@ impl<'a> MountSources<'a> {
         let dirs: Vec<PathBuf> = host_sources.iter().filter_map(HostSource::writable_dir).collect();
         let leaves_links = !dirs.is_empty() || all.iter().any(is_listed);
         let host = if leaves_links { MountTable::read() } else { Ok(MountTable::default()) };
-        let host = host.map_err(|error| format!("cannot read {}: {error}", MountTable::FILE))?;
+        let host = host.map_err(|error| anyhow!("cannot read {}: {error}", MountTable::FILE))?;
         let real = dirs.iter().filter_map(|dir| dir.canonicalize().ok());
         let aliases: Vec<PathBuf> = real.flat_map(|dir| mount_aliases(&host, &dir)).collect();
         let files =
@@ -133,12 +134,15 @@ impl<'a> MountSources<'a> {
     ///
     /// Returns an error if the path cannot be resolved, or under `strict-mounts` if a symlink that a
     /// container could have created points beyond that container's access.
-    pub(super) fn find(&self, mount: &Mount) -> Result<Option<TracedPath>, String> {
+    pub(super) fn find(&self, mount: &Mount) -> anyhow::Result<Option<TracedPath>> {
         // Also compare the source, because a CDI mount may have the same target.
         let is_it = |one: &Mount| (&one.target, &one.source) == (&mount.target, &mount.source);
         let source = self.host_sources.iter().find(|one| is_it(one.mount));
-        let checked = source.map(|source| self.check(&source.path, source.traced.clone()?));
-        checked.transpose().map_err(|message| format!("bind mount: {message}"))
+        let checked = source.map(|source| match &source.traced {
+            Ok(traced) => self.check(&source.path, traced.clone()),
+            Err(error) => Err(anyhow!("{error}")),
+        });
+        checked.transpose().map_err(|message| anyhow!("bind mount: {message}"))
     }
 
     /// Resolves and checks any other host path passed to the container.
@@ -146,13 +150,13 @@ impl<'a> MountSources<'a> {
     /// # Errors
     ///
     /// See [`Self::find`].
-    pub(super) fn check_path(&self, path: &Path) -> Result<TracedPath, String> {
+    pub(super) fn check_path(&self, path: &Path) -> anyhow::Result<TracedPath> {
         self.check(path, walk(path)?)
     }
 
-    fn check(&self, path: &Path, traced: TracedPath) -> Result<TracedPath, String> {
+    fn check(&self, path: &Path, traced: TracedPath) -> anyhow::Result<TracedPath> {
         match self.untrusted_symlink(path, &traced) {
-            Some(link) if self.node.strict_mounts => Err(link.to_string()),
+            Some(link) if self.node.strict_mounts => Err(anyhow!("{link}")),
             _ => Ok(traced),
         }
     }
@@ -232,7 +236,7 @@ impl<'a> MountSources<'a> {
         &self,
         mount: &Mount,
         traced: TracedPath,
-    ) -> Result<(PathBuf, Vec<String>), String> {
+    ) -> anyhow::Result<(PathBuf, Vec<String>)> {
         let mut options = self.subpath_options(mount, &traced.resolved)?;
         options.extend((!traced.is_magic).then(|| spec::PLAIN_SOURCE.to_owned()));
         Ok((traced.resolved, options))
@@ -248,12 +252,12 @@ impl<'a> MountSources<'a> {
         &self,
         mount: &Mount,
         files: &Path,
-    ) -> Result<Vec<String>, String> {
+    ) -> anyhow::Result<Vec<String>> {
         if mount.subpath.is_empty() || mount.r#type() != MountType::Volume {
             return Ok(Vec::new());
         }
         let refuse =
-            |reason: &str| format!("volume at {}: {} {reason}", mount.target, mount.subpath);
+            |reason: &str| anyhow!("volume at {}: {} {reason}", mount.target, mount.subpath);
         let top = walk(files)?.resolved;
         let traced = TracedPath::trace(&top.join(&mount.subpath));
         let traced = traced
@@ -322,8 +326,8 @@ impl<'a> MountSources<'a> {
     }
 }
 
-fn walk(path: &Path) -> Result<TracedPath, String> {
-    TracedPath::trace(path).map_err(|error| format!("{}: {error}", path.display()))
+fn walk(path: &Path) -> anyhow::Result<TracedPath> {
+    TracedPath::trace(path).map_err(|error| anyhow!("{}: {error}", path.display()))
 }
 
 /// Returns the container-writable directory that holds `link`, if the path resolves beyond what

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount as OciMount;
 use rustix::fs::FileType;
@@ -45,18 +46,18 @@ pub(crate) fn clean(path: &Path) -> PathBuf {
 pub(crate) fn effective_mounts(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
-) -> Result<Vec<Mount>, String> {
+) -> anyhow::Result<Vec<Mount>> {
     let mut mounts: BTreeMap<PathBuf, Mount> = BTreeMap::new();
     for mount in &spec.mounts {
         let target = target(&mount.target)?;
         if mounts.contains_key(&target) {
-            return Err(format!("two mounts at {}", target.display()));
+            bail!("two mounts at {}", target.display());
         }
         mounts.insert(target, mount.clone());
     }
     let volumes = image.config().as_ref().and_then(|own| own.volumes().clone());
     for text in volumes.unwrap_or_default() {
-        let target = target(&text).map_err(|error| format!("the image's volume: {error}"))?;
+        let target = target(&text).map_err(|error| anyhow!("the image's volume: {error}"))?;
         mounts.entry(target).or_default();
     }
     let mut mounts: Vec<(PathBuf, Mount)> = mounts.into_iter().collect();
@@ -68,16 +69,16 @@ pub(crate) fn effective_mounts(
     Ok(mounts.into_iter().map(placed).collect())
 }
 
-fn target(text: &str) -> Result<PathBuf, String> {
+fn target(text: &str) -> anyhow::Result<PathBuf> {
     if !text.starts_with('/') || text.contains('\0') {
-        return Err(format!("mount target {:?} is not an absolute path", excerpt(text)));
+        bail!("mount target {:?} is not an absolute path", excerpt(text));
     }
     match clean(Path::new(text)) {
         target if target == Path::new("/") => {
-            Err(format!("mount target {:?} must not be the root directory", excerpt(text)))
+            Err(anyhow!("mount target {:?} must not be the root directory", excerpt(text)))
         }
         target if target.as_os_str().len() > MAX_PATH => {
-            Err(format!("mount target {:?} is too long", excerpt(text)))
+            Err(anyhow!("mount target {:?} is too long", excerpt(text)))
         }
         target => Ok(target),
     }
@@ -108,7 +109,7 @@ pub(crate) async fn prepare_volumes(
     image: &ImageConfiguration,
     rootfs: Rootfs,
     is_new: bool,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let all = effective_mounts(spec, image)?;
     if all.iter().all(|mount| mount.r#type() != MountType::Volume) {
         return Ok(());
@@ -121,22 +122,22 @@ pub(crate) async fn prepare_volumes(
             all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
         let volumes = volumes.map(|(mount, name)| {
             let files = node.volumes.acquire(&name, mount, &holder);
-            Ok((mount, files.map_err(|error| error.to_string())?, name))
+            Ok((mount, files?, name))
         });
-        let volumes = volumes.collect::<Result<Vec<_>, String>>()?;
+        let volumes = volumes.collect::<anyhow::Result<Vec<_>>>()?;
         let sources = MountSources::resolve(&node, &id, &all, &spec)?;
         sources.record(&id)?;
         let mut held = Vec::new();
         let provided = volumes.into_iter().map(|(mount, mut files, name)| {
             // Populate through an open descriptor of the verified source directory.
             if let Some(source) = sources.find(mount)? {
-                let opened = source.open().map_err(|error| format!("volume {name}: {error}"))?;
+                let opened = source.open().map_err(|error| anyhow!("volume {name}: {error}"))?;
                 files = format!("/proc/self/fd/{}", opened.as_raw_fd()).into();
                 held.push(opened);
             }
-            let source = node.volumes.source(&name).map_err(|error| error.to_string())?;
+            let source = node.volumes.source(&name)?;
             let noted = node.volumes.add_user(&name, &id, mount);
-            noted.map_err(|error| format!("volume {name}: {error}"))?;
+            noted.map_err(|error| anyhow!("volume {name}: {error}"))?;
             if source.is_read_only() {
                 return Ok(None);
             }
@@ -150,14 +151,13 @@ pub(crate) async fn prepare_volumes(
             };
             let (state_dir, target) = (node.volumes.dir(&name), PathBuf::from(&mount.target));
             let is_private = source.is_private();
-            Ok::<_, String>(Some(VolumeFiles { files, state_dir, target, populate, is_private }))
+            anyhow::Ok(Some(VolumeFiles { files, state_dir, target, populate, is_private }))
         });
         let provided = provided.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
-        let filled = node.runtime.populate_volumes(&rootfs, &provided, remove_tree);
-        filled.map_err(|error| error.to_string())
+        Ok(node.runtime.populate_volumes(&rootfs, &provided, remove_tree)?)
     };
     let provided = span::spawn_blocking(provide).await;
-    provided.unwrap_or_else(|error| Err(format!("preparing volumes failed unexpectedly: {error}")))
+    provided.unwrap_or_else(|error| Err(anyhow!("preparing volumes failed unexpectedly: {error}")))
 }
 
 /// Returns whether the container runs in a user namespace.
@@ -173,7 +173,7 @@ pub(crate) async fn create_volumes(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     snapshot: &Snapshot,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for mount in effective_mounts(spec, image)? {
         let is_missing = mount.r#type() == MountType::Bind && !Path::new(&mount.source).exists();
         if is_missing
@@ -181,9 +181,9 @@ pub(crate) async fn create_volumes(
             && is_file(snapshot, &mount.target)
         {
             let Mount { source, target, .. } = &mount;
-            return Err(format!(
+            bail!(
                 "bind mount: {source} does not exist on this node, and {target} is a file in the image"
-            ));
+            );
         }
     }
     prepare_volumes(node, (id, id), spec, image, rootfs(snapshot.clone()), true).await
@@ -207,7 +207,7 @@ pub(crate) fn stopped_files(
     spec: &ContainerSpec,
     image: &ImageConfiguration,
     rootfs: Rootfs,
-) -> Result<StoppedFiles, String> {
+) -> anyhow::Result<StoppedFiles> {
     let mut all = effective_mounts(spec, image)?;
     SocketMounts::extract(node, &mut all);
     let is_persistent =
@@ -273,7 +273,7 @@ pub(super) fn prepare_sources<'a>(
     requested: &[Mount],
     all: &'a [Mount],
     spec: &ContainerSpec,
-) -> Result<MountSources<'a>, String> {
+) -> anyhow::Result<MountSources<'a>> {
     let mut binds: Vec<&Mount> =
         requested.iter().filter(|one| one.r#type() == MountType::Bind).collect();
     // Create outer directories first, because a host symlink may point to one.
@@ -288,13 +288,13 @@ pub(super) fn prepare_sources<'a>(
         let source = MountSources::resolve(node, container, all, spec)?.find(mount)?;
         let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
         if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
-            return Err(format!(
+            bail!(
                 "{}; not creating a directory because the path looks like a file: create it with \
                  \"touch\" or \"mkdir -p\"",
                 missing(mount)
-            ));
+            );
         }
-        source.create_dirs().map_err(|error| format!("{}: {error}", mount.source))?;
+        source.create_dirs().map_err(|error| anyhow!("{}: {error}", mount.source))?;
     }
     MountSources::resolve(node, container, all, spec)
 }
@@ -305,14 +305,14 @@ pub(crate) fn create_bind_source(
     container: &str,
     mount: Mount,
     spec: &ContainerSpec,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let all = effective_mounts(spec, &ImageConfiguration::default())?;
     let target = target(&mount.target)?.to_string_lossy().into_owned();
     prepare_sources(node, container, &[Mount { target, ..mount }], &all, spec).map(drop)
 }
 
-fn missing(mount: &Mount) -> String {
-    format!("bind mount: {} does not exist on this node", mount.source)
+fn missing(mount: &Mount) -> anyhow::Error {
+    anyhow!("bind mount: {} does not exist on this node", mount.source)
 }
 
 /// Converts the mounts in `requested` to OCI mounts.
@@ -321,7 +321,7 @@ pub(super) fn build(
     container: &str,
     requested: &[Mount],
     sources: &MountSources<'_>,
-) -> Result<Vec<OciMount>, String> {
+) -> anyhow::Result<Vec<OciMount>> {
     requested.iter().map(|mount| build_one(node, container, mount, sources)).collect()
 }
 
@@ -330,7 +330,7 @@ fn build_one(
     container: &str,
     mount: &Mount,
     sources: &MountSources<'_>,
-) -> Result<OciMount, String> {
+) -> anyhow::Result<OciMount> {
     let target = Path::new(&mount.target);
     let host_source = sources.find(mount)?;
     let is_device = host_source
@@ -344,7 +344,7 @@ fn build_one(
     let built = match mount.r#type() {
         MountType::Volume => {
             let name = volume(&node.volumes, container, mount).unwrap_or_default();
-            let backing = node.volumes.source(&name).map_err(|error| error.to_string())?;
+            let backing = node.volumes.source(&name)?;
             let depth = if backing.is_non_recursive_bind() { "bind" } else { "rbind" };
             let mut options = vec![depth, "rprivate", access];
             match host_source {
@@ -369,19 +369,19 @@ fn build_one(
                 known @ ("private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave") => {
                     known
                 }
-                other => return Err(format!("mount propagation {other:?} is unknown")),
+                other => bail!("mount propagation {other:?} is unknown"),
             };
             let depth = match mount.recursive.as_str() {
                 "" => ["rbind", access].to_vec(),
                 "disabled" => ["bind", access].to_vec(),
                 "writable" => ["rbind", access, spec::NON_RECURSIVE_READ_ONLY].to_vec(),
-                other => return Err(format!("bind recursive: {other:?} is unknown")),
+                other => bail!("bind recursive: {other:?} is unknown"),
             };
             bind(sources.source_and_options(mount, traced)?, &[&depth[..], &[propagation]].concat())
         }
         MountType::Tmpfs => {
             for option in &mount.tmpfs_options {
-                tmpfs::set(&mut Mount::default(), option).map_err(|error| error.to_string())?;
+                tmpfs::set(&mut Mount::default(), option)?;
             }
             // Apply Docker's default options unless they are explicitly negated.
             let defaults = ["nosuid", "nodev", "noexec"].into_iter();
@@ -403,7 +403,7 @@ fn build_one(
         }
         MountType::Image => return image_mounts::mount(node, container, mount),
     };
-    let mut built = built.map_err(|error| error.to_string())?;
+    let mut built = built?;
     if is_device && !mount.read_only {
         spec::add_option(&mut built, spec::PRIVATE_DEVICE);
     }
@@ -457,7 +457,9 @@ mod tests {
         };
         let shown = |spec: &ContainerSpec, volumes: &[&str]| {
             let mounts = effective_mounts(spec, &image(volumes))?.into_iter();
-            Ok::<_, String>(mounts.map(|one| format!("{}:{}", one.source, one.target)).collect())
+            anyhow::Ok(
+                mounts.map(|one| format!("{}:{}", one.source, one.target)).collect::<Vec<_>>(),
+            )
         };
         let all: Vec<String> = shown(&spec, &["/data", "/log/./", "/a"]).unwrap();
         assert_eq!(all, [":/a", "pg:/data", ":/log", "in:/data/in"]);
@@ -471,7 +473,7 @@ mod tests {
             mounts: vec![mount("a", "/x"), mount("b", "/y/../x")],
             ..ContainerSpec::default()
         };
-        assert_eq!(shown(&twice, &[]), Err::<Vec<_>, _>("two mounts at /x".to_owned()));
+        assert_eq!(shown(&twice, &[]).unwrap_err().to_string(), "two mounts at /x");
         assert!(shown(&ContainerSpec::default(), &["data"]).is_err());
         assert!(shown(&ContainerSpec::default(), &["/a\0b"]).is_err());
         assert!(shown(&ContainerSpec::default(), &[&"/a".repeat(2048)]).is_err());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::{HookBuilder, Hooks, HooksBuilder, Mount as OciMount};
 use shoal_files::truncate_text::excerpt;
@@ -103,32 +104,32 @@ pub(crate) fn check(
     node: &Node,
     spec: &ContainerSpec,
     image: &ImageConfiguration,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     check_dns(spec)?;
     let edits = cdi::edits(&spec.cdi_devices)?;
     let requested = mounts::effective_mounts(spec, image)?;
     let sources = MountSources::resolve(node, "check", &requested, spec)?;
     let options = options(node, spec, image, "check", &edits, &sources)?;
-    let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()));
-    let namespaces = namespaces.map_err(|error| error.to_string())?;
+    let namespaces = namespaces(spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
     check_sysctls(options.sysctls.keys(), &namespaces)?;
     if namespaces.uts != Namespace::Private && !spec.hostname.is_empty() {
-        return Err(format!(
+        bail!(
             "cannot set hostname {:?}: UTS mode {} shares the namespace",
-            spec.hostname, spec.uts_mode
-        ));
+            spec.hostname,
+            spec.uts_mode
+        );
     }
     if options.args.is_empty() {
-        return Err("no command specified, and the image has no default command".to_owned());
+        bail!("no command specified, and the image has no default command");
     }
-    spec::build(options).map_err(|error| error.to_string())?;
+    spec::build(options)?;
     let security = security::parse(&spec.security)?;
-    shoal_runtime::check_seccomp(&security.seccomp).map_err(|error| error.to_string())?;
-    capability::set(&spec.cap_add, &spec.cap_drop).map_err(|error| error.to_string())?;
+    shoal_runtime::check_seccomp(&security.seccomp)?;
+    capability::set(&spec.cap_add, &spec.cap_drop)?;
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
-        return Err(format!("invalid signal {:?}", spec.stop_signal));
+        bail!("invalid signal {:?}", spec.stop_signal);
     }
-    log::driver(node, spec).map_err(|error| error.to_string())?;
+    log::driver(node, spec)?;
     node.userns.range(spec).map(drop)
 }
 
@@ -136,7 +137,7 @@ pub(crate) fn check(
 fn check_sysctls<'a>(
     mut names: impl Iterator<Item = &'a String>,
     namespaces: &Namespaces,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     // All other permitted sysctls (see shoal_runtime::spec) belong to the IPC namespace.
     let of = |name: &str| match name.starts_with("net.") {
         true => (&namespaces.network, "network"),
@@ -144,19 +145,19 @@ fn check_sysctls<'a>(
     };
     let Some(name) = names.find(|name| *of(name).0 != Namespace::Private) else { return Ok(()) };
     let what = of(name).1;
-    Err(format!(
+    Err(anyhow!(
         "sysctl {name} cannot be set: the container shares its {what} with the host or another \
          container"
     ))
 }
 
 /// Validates the DNS settings, which are written verbatim to resolv.conf(5).
-fn check_dns(spec: &ContainerSpec) -> Result<(), String> {
+fn check_dns(spec: &ContainerSpec) -> anyhow::Result<()> {
     for text in &spec.dns {
-        resolver::server(text).map_err(|error| format!("dns: {error}"))?;
+        resolver::server(text).map_err(|error| anyhow!("dns: {error}"))?;
     }
     for text in spec.dns_search.iter().chain(&spec.dns_options) {
-        resolver::word(text).map_err(|error| format!("dns: {error}"))?;
+        resolver::word(text).map_err(|error| anyhow!("dns: {error}"))?;
     }
     Ok(())
 }
@@ -166,7 +167,7 @@ pub(crate) fn build(
     node: &Node,
     wanted: &CreateParams<'_>,
     rootfs: Rootfs,
-) -> Result<CreateRequest, String> {
+) -> anyhow::Result<CreateRequest> {
     let CreateParams { id, spec, image, sandbox, console_size, .. } = *wanted;
     let own = image.config().clone().unwrap_or_default();
     let security = security::parse(&spec.security)?;
@@ -203,11 +204,11 @@ pub(crate) fn build(
         mounts.extend(socket.mounts(node, id)?);
     }
     for (bind, mount) in edits.mounts.iter().zip(&cdi_mounts) {
-        let traced = sources.find(mount)?.ok_or("a device's mount has no source")?;
+        let traced =
+            sources.find(mount)?.ok_or_else(|| anyhow!("a device's mount has no source"))?;
         let (source, extra) = sources.source_and_options(mount, traced)?;
         let options: Vec<&str> = bind.options.iter().chain(&extra).map(String::as_str).collect();
-        let mount = spec::mount("bind", &source, &bind.container_path, &options);
-        mounts.push(mount.map_err(|error| error.to_string())?);
+        mounts.push(spec::mount("bind", &source, &bind.container_path, &options)?);
     }
     options.mounts = mounts;
     if sandbox.namespaces.uts != Namespace::Private {
@@ -217,7 +218,7 @@ pub(crate) fn build(
     }
     let log_dir = node.log_dir(id);
     std::fs::create_dir_all(&log_dir)
-        .map_err(|error| format!("cannot create {}: {error}", log_dir.display()))?;
+        .map_err(|error| anyhow!("cannot create {}: {error}", log_dir.display()))?;
     let user = match spec.user.as_str() {
         "" => own.user().clone().unwrap_or_default(),
         user => user.to_owned(),
@@ -237,8 +238,8 @@ pub(crate) fn build(
     namespaces.user = userns::id_mapping(node, id, spec, &sandbox.namespaces)?;
     let mut groups = spec.group_add.clone();
     groups.extend(edits.groups.iter().map(u32::to_string));
-    let log = log::prepare(node, wanted, &options.args).map_err(|error| error.to_string())?;
-    let mut built = spec::build(options).map_err(|error| error.to_string())?;
+    let log = log::prepare(node, wanted, &options.args)?;
+    let mut built = spec::build(options)?;
     built.set_hooks(hooks(&edits)?);
     let socket = docker_socket.map(|mounts| mounts.socket(node, &rootfs, &user, namespaces.user));
     Ok(CreateRequest {
@@ -271,7 +272,7 @@ fn options(
     hostname: &str,
     edits: &cdi::ContainerEdits,
     sources: &MountSources<'_>,
-) -> Result<ContainerOptions, String> {
+) -> anyhow::Result<ContainerOptions> {
     let own = image.config().clone().unwrap_or_default();
     let limits = spec.limits();
     let security = security::parse(&spec.security)?;
@@ -280,7 +281,7 @@ fn options(
         cwd => cwd.to_owned(),
     };
     if !cwd.is_empty() && !cwd.starts_with('/') {
-        return Err(format!("working directory {:?} is not an absolute path", excerpt(&cwd)));
+        bail!("working directory {:?} is not an absolute path", excerpt(&cwd));
     }
     let mut options = ContainerOptions {
         args: command(spec, own.entrypoint().as_deref(), own.cmd().as_deref()),
@@ -311,7 +312,7 @@ fn options(
 }
 
 /// Converts the CDI hooks to OCI hooks.
-fn hooks(edits: &cdi::ContainerEdits) -> Result<Option<Hooks>, String> {
+fn hooks(edits: &cdi::ContainerEdits) -> anyhow::Result<Option<Hooks>> {
     if edits.hooks.is_empty() {
         return Ok(None);
     }
@@ -325,7 +326,7 @@ fn hooks(edits: &cdi::ContainerEdits) -> Result<Option<Hooks>, String> {
     };
     let hooks: Result<Vec<_>, _> = edits.hooks.iter().map(hook).collect();
     let built = hooks.and_then(|hooks| HooksBuilder::default().create_container(hooks).build());
-    built.map(Some).map_err(|error| error.to_string())
+    Ok(built.map(Some)?)
 }
 
 /// Returns the container's ulimits and the node's defaults for the other resources.
@@ -379,7 +380,7 @@ fn environment(image: &[String], spec: &ContainerSpec, hostname: &str) -> Vec<St
 
 /// Returns the /dev/shm and /dev/mqueue mounts for the host IPC namespace. The runtime handles
 /// sharing with another container.
-fn shared_memory(ipc: &Namespace) -> Result<Vec<OciMount>, String> {
+fn shared_memory(ipc: &Namespace) -> anyhow::Result<Vec<OciMount>> {
     if *ipc != Namespace::Host {
         return Ok(Vec::new());
     }
@@ -389,32 +390,31 @@ fn shared_memory(ipc: &Namespace) -> Result<Vec<OciMount>, String> {
         .filter(|path| path.is_dir())
         .map(|path| {
             let options = ["bind", "rprivate", "nosuid", "noexec", "nodev"];
-            spec::mount("bind", path, path, &options).map_err(|error| error.to_string())
+            Ok(spec::mount("bind", path, path, &options)?)
         })
         .collect()
 }
 
-fn network_files(node: &Node, wanted: &CreateParams<'_>) -> Result<Vec<OciMount>, String> {
+fn network_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<OciMount>> {
     let CreateParams { id, spec, sandbox, .. } = *wanted;
     // These files live on the host's disk but count as part of the rootfs, so they follow its
     // read-only setting.
     let access = if spec.read_only { "ro" } else { "rw" };
     let bind = |path: &Path, target: &str| {
-        spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", access])
-            .map_err(|error| error.to_string())
+        Ok(spec::mount("bind", path, Path::new(target), &["bind", "rprivate", "idmap", access])?)
     };
     if let Namespace::Container(other) = &sandbox.namespaces.network {
         // Containers that share a network also share these files.
         let (own, other_dir) = (node.files_dir(id), node.files_dir(other));
         let files = etc_files::share(&other_dir, &own).map_err(|error| {
-            format!("cannot share the /etc files of container {other}: {error}")
+            anyhow!("cannot share the /etc files of container {other}: {error}")
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }
     let dir = node.files_dir(id);
     let names = etc_config(spec, sandbox);
     let files = etc_files::write(&dir, &names)
-        .map_err(|error| format!("cannot write {}: {error}", dir.display()))?;
+        .map_err(|error| anyhow!("cannot write {}: {error}", dir.display()))?;
     files.into_iter().map(|(path, target)| bind(&path, target)).collect()
 }
 
@@ -445,10 +445,9 @@ pub(crate) fn update_etc_files(
 }
 
 /// Returns the container's capabilities as a bit mask.
-pub(super) fn capabilities(spec: &ContainerSpec) -> Result<u64, String> {
-    let set = match spec.privileged {
+pub(super) fn capabilities(spec: &ContainerSpec) -> anyhow::Result<u64> {
+    Ok(match spec.privileged {
         true => capability::set(&["ALL".to_owned()], &spec.cap_drop),
         false => capability::set(&spec.cap_add, &spec.cap_drop),
-    };
-    set.map_err(|error| error.to_string())
+    }?)
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::bail;
 use shoal_runtime::{AppArmor, Seccomp};
 
 /// Parsed security options.
@@ -19,7 +20,7 @@ pub(super) struct Security {
 /// # Errors
 ///
 /// Returns an error if an option is unknown or unsupported on this host.
-pub(super) fn parse(options: &[String]) -> Result<Security, String> {
+pub(super) fn parse(options: &[String]) -> anyhow::Result<Security> {
     let mut security = Security::default();
     for option in options {
         let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
@@ -31,28 +32,28 @@ pub(super) fn parse(options: &[String]) -> Result<Security, String> {
                 security.seccomp = Seccomp::Profile(profile.to_owned());
             }
             ("seccomp", _) => {
-                return Err("invalid seccomp option: expected unconfined or a profile".to_owned());
+                bail!("invalid seccomp option: expected unconfined or a profile");
             }
             ("apparmor", "unconfined") => security.apparmor = AppArmor::Unconfined,
             ("apparmor", profile) if !profile.is_empty() => {
                 if !Path::new("/sys/kernel/security/apparmor").exists() {
-                    return Err(format!("apparmor={profile}: this host has no AppArmor"));
+                    bail!("apparmor={profile}: this host has no AppArmor");
                 }
                 security.apparmor = AppArmor::Profile(profile.to_owned());
             }
             ("label", "disable") => security.label.clear(),
             ("label", label) if !label.is_empty() => {
                 if !Path::new("/sys/fs/selinux/enforce").exists() {
-                    return Err(format!("label={label}: this host has no SELinux"));
+                    bail!("label={label}: this host has no SELinux");
                 }
                 security.label = label.to_owned();
             }
             ("systempaths", "unconfined") => security.unconfined_paths = true,
             _ => {
-                return Err(format!(
+                bail!(
                     "unknown security option {option:?}; valid options: seccomp, \
                      no-new-privileges, apparmor, label and systempaths"
-                ));
+                );
             }
         }
     }
@@ -63,7 +64,7 @@ pub(super) fn parse(options: &[String]) -> Result<Security, String> {
 mod tests {
     use super::*;
 
-    fn of(options: &[&str]) -> Result<Security, String> {
+    fn of(options: &[&str]) -> anyhow::Result<Security> {
         parse(&options.iter().map(|&option| option.to_owned()).collect::<Vec<_>>())
     }
 

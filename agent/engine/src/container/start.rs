@@ -36,6 +36,12 @@ impl From<RuntimeError> for StartError {
     }
 }
 
+impl From<anyhow::Error> for StartError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Setup(error.to_string())
+    }
+}
+
 /// A started container.
 pub(crate) struct Started<T> {
     pub(crate) pid: u32,
@@ -56,14 +62,12 @@ pub(crate) async fn start<T>(
 ) -> Result<Started<T>, StartError> {
     let rootfs = rootfs(snapshot);
     let CreateParams { id, spec, image, .. } = *params;
-    let provided = prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await;
-    provided.map_err(StartError::Setup)?;
+    prepare_volumes(node, (id, id), spec, image, rootfs.clone(), false).await?;
     let limits = &params.sandbox.image_limits;
-    image_mounts::pin(node, id, spec, image, limits).await.map_err(StartError::Setup)?;
+    image_mounts::pin(node, id, spec, image, limits).await?;
     // This blocks on host filesystem access and pairwise mount checks.
-    let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs));
-    let request = request.map_err(StartError::Setup)?;
-    duplicate_service::refuse(node, params).await.map_err(StartError::Setup)?;
+    let request = tokio::task::block_in_place(|| runtime_request::build(node, params, rootfs))?;
+    duplicate_service::refuse(node, params).await?;
     let has_socket = request.held_socket.is_some();
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
@@ -102,7 +106,7 @@ pub(crate) async fn attach(
     netns: &Path,
     interfaces: &[AttachRequest],
 ) -> Result<(), NetworkError> {
-    let is_router = node.userns.range(spec) == Ok(None)
+    let is_router = matches!(node.userns.range(spec), Ok(None))
         && runtime_request::capabilities(spec).is_ok_and(|set| capability::has(set, "NET_ADMIN"));
     let mut interfaces = interfaces.to_vec();
     interfaces.iter_mut().for_each(|one| one.settings.is_router = is_router);

@@ -21,7 +21,7 @@ pub(crate) fn id_mapping(
     container: &str,
     spec: &ContainerSpec,
     namespaces: &Namespaces,
-) -> Result<Option<IdRange>, String> {
+) -> anyhow::Result<Option<IdRange>> {
     let Some(range) = node.userns.range(spec)? else { return Ok(None) };
     // Containers that share a PID or IPC namespace also share the ID mapping.
     let shared =
@@ -49,7 +49,7 @@ pub(super) fn stopped_id_mapping(
     node: &Node,
     container: &str,
     spec: &ContainerSpec,
-) -> Result<Option<IdRange>, String> {
+) -> anyhow::Result<Option<IdRange>> {
     match [&spec.pid_mode, &spec.ipc_mode].iter().any(|mode| mode.contains(':')) {
         true => Ok(node.userns.range(spec)?.map(|range| select_block(range, container, false))),
         false => id_mapping(node, container, spec, &Namespaces::default()),

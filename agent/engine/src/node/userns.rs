@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::IdRange;
 
@@ -29,7 +30,7 @@ impl UsernsPolicy {
     /// # Errors
     ///
     /// Returns an error if the range is invalid or overlaps the IDs of a user who can log in.
-    pub(crate) fn from_setting(setting: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn from_setting(setting: Option<&str>) -> anyhow::Result<Self> {
         Self::on_host(setting, Path::new("/etc"), can_log_in)
     }
 
@@ -37,7 +38,7 @@ impl UsernsPolicy {
         setting: Option<&str>,
         etc: &Path,
         can_log_in: impl Fn(&str) -> bool,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let find_overlap = |range| {
             [range, IdRange::NAMESPACE_OWNERS]
                 .into_iter()
@@ -58,41 +59,39 @@ impl UsernsPolicy {
             Some(text) => match text.split_once(':') {
                 Some((first, count)) => numbers(first, count)
                     .map(|(first, count)| IdRange { uid: first, gid: first, count })
-                    .ok_or_else(|| format!("{text:?} is not of the form FIRST:COUNT"))?,
+                    .ok_or_else(|| anyhow!("{text:?} is not of the form FIRST:COUNT"))?,
                 None => subordinate(text, etc)?,
             },
         };
         if range.uid == 0 || range.gid == 0 || range.count < 1000 {
-            return Err("the range must exclude ID 0 and contain at least 1000 IDs".to_owned());
+            bail!("the range must exclude ID 0 and contain at least 1000 IDs");
         }
         let IdRange { uid: first, count, .. } = IdRange::NAMESPACE_OWNERS;
         if range.uid < first + count && first < range.uid.saturating_add(range.count) {
-            return Err(format!(
+            bail!(
                 "the range must not overlap {first}:{count}, which is reserved for namespace \
                  owners"
-            ));
+            );
         }
         if let Some(login) = find_overlap(range) {
-            return Err(format!(
+            bail!(
                 "{login} can log in on this host and owns some of these IDs (/etc/passwd, \
                  /etc/subuid, /etc/subgid), which grants full access to containers that use \
                  them; use \"default\", or the IDs of a user without a login shell"
-            ));
+            );
         }
         Ok(Self { range, by_default: true })
     }
 
     /// Returns the range from which the container's IDs are allocated, or `None` if it uses the
     /// host's user namespace.
-    pub(crate) fn range(self, spec: &ContainerSpec) -> Result<Option<IdRange>, String> {
+    pub(crate) fn range(self, spec: &ContainerSpec) -> anyhow::Result<Option<IdRange>> {
         let remapped = match spec.userns_mode.as_str() {
             "host" => false,
             "remapped" => true,
             "" => self.by_default,
             other => {
-                return Err(format!(
-                    "user namespace mode {other:?} is unknown; valid values: host and remapped"
-                ));
+                bail!("user namespace mode {other:?} is unknown; valid values: host and remapped");
             }
         };
         if !remapped {
@@ -106,7 +105,7 @@ impl UsernsPolicy {
             ("--uts host", spec.uts_mode == "host"),
         ];
         match clash.iter().find(|(_, wanted)| *wanted) {
-            Some((option, _)) => Err(format!(
+            Some((option, _)) => Err(anyhow!(
                 "{option} cannot be used in a user namespace, whose root has no privileges on \
                  the host; add --userns host"
             )),
@@ -135,13 +134,13 @@ fn numbers(first: &str, count: &str) -> Option<(u32, u32)> {
 }
 
 /// Returns the user's first subordinate UID and GID ranges (subuid(5)).
-fn subordinate(user: &str, etc: &Path) -> Result<IdRange, String> {
+fn subordinate(user: &str, etc: &Path) -> anyhow::Result<IdRange> {
     let find = |file: &str| {
         let path = etc.join(file);
         let text = crate::host::read_lossy(&path);
         let mut ranges = text.lines().filter_map(parse_subid);
         let range = ranges.find(|(owner, _)| *owner == user).map(|(_, range)| range);
-        range.ok_or_else(|| format!("{} has no range for user {user:?}", path.display()))
+        range.ok_or_else(|| anyhow!("{} has no range for user {user:?}", path.display()))
     };
     let ((uid, users), (gid, groups)) = (find("subuid")?, find("subgid")?);
     Ok(IdRange { uid, gid, count: users.min(groups) })
@@ -201,7 +200,7 @@ mod tests {
         }
         let expected = IdRange { uid: 165_536, gid: 300_000, count: 65_536 };
         assert_eq!(of(Some("web2")).unwrap().range, expected);
-        assert!(of(Some("web")).unwrap_err().contains("subgid"));
+        assert!(of(Some("web")).unwrap_err().to_string().contains("subgid"));
     }
 
     /// A user who controls a container's IDs in any way has the same access as its root.
@@ -212,7 +211,7 @@ mod tests {
         let dir = etc(passwd, ranges, "ann:300000:65536\nshoal:200000:65536\n");
         let of = |setting| UsernsPolicy::on_host(Some(setting), dir.path(), |name| name == "ann");
         for taken in ["ann", "165535:2000", "99000:1001", "300000:65536", "1000:1000"] {
-            assert!(of(taken).unwrap_err().starts_with("ann can log in"), "{taken}");
+            assert!(of(taken).unwrap_err().to_string().starts_with("ann can log in"), "{taken}");
         }
         for free in ["default", "shoal", "165536:2000", "99000:1000", "1001:1000", "400000:65536"] {
             assert!(of(free).is_ok(), "{free}");
@@ -263,11 +262,11 @@ mod tests {
             };
             UsernsPolicy { range: DEFAULT_RANGE, by_default }.range(&spec)
         };
-        assert_eq!(of(false, "", ""), Ok(None));
-        assert_eq!(of(true, "", ""), Ok(Some(DEFAULT_RANGE)));
-        assert_eq!(of(true, "host", "host"), Ok(None));
-        assert_eq!(of(false, "remapped", "none"), Ok(Some(DEFAULT_RANGE)));
-        assert!(of(true, "", "host").unwrap_err().contains("--userns host"));
-        assert!(of(false, "auto", "").unwrap_err().contains("host and remapped"));
+        assert_eq!(of(false, "", "").unwrap(), None);
+        assert_eq!(of(true, "", "").unwrap(), Some(DEFAULT_RANGE));
+        assert_eq!(of(true, "host", "host").unwrap(), None);
+        assert_eq!(of(false, "remapped", "none").unwrap(), Some(DEFAULT_RANGE));
+        assert!(of(true, "", "host").unwrap_err().to_string().contains("--userns host"));
+        assert!(of(false, "auto", "").unwrap_err().to_string().contains("host and remapped"));
     }
 }

@@ -99,7 +99,7 @@ impl ContainerOps {
         restart: bool,
     ) -> Result<ContainerResponse, OpError> {
         let ended = task::stop_manually(self.node(), task, how, restart).await;
-        ended.map_err(OpError::TaskNotRunning)?;
+        ended.map_err(|error| OpError::TaskNotRunning(error.to_string()))?;
         let policy = task.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
         let mut warnings = Vec::new();
         if !restart && policy.condition() != RestartCondition::None {

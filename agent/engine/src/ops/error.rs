@@ -94,6 +94,12 @@ impl From<ImageError> for OpError {
     }
 }
 
+impl From<anyhow::Error> for OpError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
 impl From<BuildError> for OpError {
     fn from(error: BuildError) -> Self {
         Self::Build(Box::new(error))

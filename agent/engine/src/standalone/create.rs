@@ -31,7 +31,8 @@ impl StandaloneContainers {
             () = caller.disconnected() => return Err(StandaloneError::Failed("create canceled: the client disconnected".to_owned())),
         };
         check(&config)?;
-        container::check(self.node(), &spec, &image.config).map_err(StandaloneError::Invalid)?;
+        container::check(self.node(), &spec, &image.config)
+            .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
         let kept = config.spec.get_or_insert_default();
         self.pin_namespaces(kept);
         self.namespaces(kept)?;
@@ -108,7 +109,7 @@ impl StandaloneContainers {
         drop(busy);
         if let Err(error) = created {
             self.remove(&container, false, true).await?;
-            return Err(StandaloneError::Failed(error));
+            return Err(StandaloneError::Failed(error.to_string()));
         }
         self.emit_event(&container, "create", &[]);
         // Sync in the background, so that it overlaps with start preparation.

@@ -4,6 +4,7 @@
 //! They are never fetched from other nodes, so a compromised worker cannot obtain the secrets of
 //! services that run elsewhere.
 
+use anyhow::anyhow;
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use shoal_image::Snapshot;
@@ -23,12 +24,12 @@ impl StandaloneContainers {
     /// Checks at creation that all referenced secrets and configs are available.
     pub(super) fn check_payloads(&self, spec: &ContainerSpec) -> Result<(), StandaloneError> {
         for used in &spec.payloads {
-            self.payload(used).map_err(StandaloneError::Conflict)?;
+            self.payload(used).map_err(|error| StandaloneError::Conflict(error.to_string()))?;
         }
         Ok(())
     }
 
-    fn payload(&self, used: &PayloadReference) -> Result<Payload, String> {
+    fn payload(&self, used: &PayloadReference) -> anyhow::Result<Payload> {
         let id = &used.payload_id;
         let found = self.node().payloads.get(id).or_else(|| (self.shared.manager_payload)(id));
         let is_allowed = |payload: &Payload| {
@@ -37,7 +38,7 @@ impl StandaloneContainers {
             matches!(kind, Some(PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files))
         };
         found.filter(is_allowed).ok_or_else(|| {
-            format!(
+            anyhow!(
                 "{} {} is not available on this node: no local task or manager has this version; \
                  recreate the container on a manager",
                 used.kind(),
@@ -54,7 +55,7 @@ impl StandaloneContainers {
         image: &ImageConfiguration,
         snapshot: &Snapshot,
         namespaces: &Namespaces,
-    ) -> Result<Vec<Mount>, String> {
+    ) -> anyhow::Result<Vec<Mount>> {
         if spec.payloads.is_empty() {
             return Ok(Vec::new());
         }

@@ -34,6 +34,12 @@ impl From<String> for StartFailed {
     }
 }
 
+impl From<anyhow::Error> for StartFailed {
+    fn from(error: anyhow::Error) -> Self {
+        error.to_string().into()
+    }
+}
+
 impl From<StartError> for StartFailed {
     fn from(error: StartError) -> Self {
         match error {

@@ -51,7 +51,8 @@ impl StandaloneContainers {
         limits: &ContainerLimits,
     ) -> Result<(), StandaloneError> {
         let mut options = ContainerOptions::default();
-        container::apply_limits(&mut options, limits).map_err(StandaloneError::Invalid)?;
+        container::apply_limits(&mut options, limits)
+            .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
         let mut resources = spec::resources(&options)
             .map_err(|error| StandaloneError::Invalid(error.to_string()))?;
         // Leave the device rules unchanged.

@@ -59,7 +59,7 @@ fn container_spec(task: &Task) -> ContainerSpec {
 }
 
 /// Returns a local task's effective container spec, with templates expanded.
-pub(crate) fn effective_spec(node: &Node, task: &Task) -> Result<ContainerSpec, String> {
+pub(crate) fn effective_spec(node: &Node, task: &Task) -> anyhow::Result<ContainerSpec> {
     let mut filled_in = task.clone();
     template::expand_templates(node, &mut filled_in)?;
     Ok(container_spec(&filled_in))
@@ -74,9 +74,7 @@ pub(super) async fn prepare(node: &Node, task: &Task) -> Result<Image, TaskError
     }
     let image = image(node, task).await?;
     for name in container::image_mounts::mounted(&container_spec(task)) {
-        let provided =
-            container::image_mounts::ensure(node, name, &credentials(node, task, name)).await;
-        provided.map_err(TaskError::Rejected)?;
+        container::image_mounts::ensure(node, name, &credentials(node, task, name)).await?;
     }
     if !task.ports.is_empty() {
         // A restarted agent must first learn who holds the sockets that it adopted.
@@ -188,7 +186,7 @@ pub(super) async fn start(
     desired: &watch::Receiver<TaskState>,
 ) -> Result<u32, TaskError> {
     let mut filled_in = task.clone();
-    template::expand_templates(node, &mut filled_in).map_err(TaskError::Rejected)?;
+    template::expand_templates(node, &mut filled_in)?;
     let task = &filled_in;
     if let Some(service) = volumes_from::missing_service(node, task) {
         return Err(TaskError::Failed(missing_companion(service), 137));
@@ -211,18 +209,14 @@ pub(super) async fn start(
         false => Err(NamespaceError::NotColocated),
     };
     let namespaces = container::namespaces(&spec, companion).map_err(rejected)?;
-    let ids =
-        container::id_mapping(node, &task.id, &spec, &namespaces).map_err(TaskError::Rejected)?;
+    let ids = container::id_mapping(node, &task.id, &spec, &namespaces)?;
     let user = secrets_configs::user(node, &spec, &image.config, &snapshot).await;
     let sent = |used: &_| secrets_configs::assigned_payload(node, used);
-    let injected = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent);
-    let files = injected.map_err(TaskError::Rejected)?;
+    let files = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent)?;
     volume_claims::fulfill(node, task, (&spec, MountType::Volume), desired).await?;
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
-        let created =
-            container::create_volumes(node, &task.id, &spec, &image.config, &snapshot).await;
-        created.map_err(TaskError::Rejected)?;
+        container::create_volumes(node, &task.id, &spec, &image.config, &snapshot).await?;
         snapshot.set_initialized().map_err(rejected)?;
     }
     // Only now is it known that no missing source stands for a file of the image.

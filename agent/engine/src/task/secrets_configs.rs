@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use oci_spec::image::ImageConfiguration;
 use oci_spec::runtime::Mount;
 use prost::Message;
@@ -30,7 +31,7 @@ const DEFAULT_MODE: u32 = 0o444;
 const MAX_VARIABLE_LEN: usize = 128 << 10;
 
 /// Callback that returns a referenced secret or config.
-pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> Result<Payload, String>;
+pub(crate) type PayloadSource<'a> = &'a dyn Fn(&PayloadReference) -> anyhow::Result<Payload>;
 
 /// Resolves the container's UID and GID if any injected file needs them as its default owner.
 pub(crate) async fn user(
@@ -55,9 +56,9 @@ pub(crate) async fn user(
 }
 
 /// Looks up a payload that the managers have sent for this node's tasks.
-pub(super) fn assigned_payload(node: &Node, used: &PayloadReference) -> Result<Payload, String> {
+pub(super) fn assigned_payload(node: &Node, used: &PayloadReference) -> anyhow::Result<Payload> {
     node.payloads.get(&used.payload_id).ok_or_else(|| {
-        format!("{} {} is not on this node: the managers have not sent it", used.kind(), used.name)
+        anyhow!("{} {} is not on this node: the managers have not sent it", used.kind(), used.name)
     })
 }
 
@@ -74,7 +75,7 @@ pub(crate) fn inject(
     container: &mut ContainerSpec,
     (user, range): ((u32, u32), Option<IdRange>),
     source: PayloadSource<'_>,
-) -> Result<Vec<Mount>, String> {
+) -> anyhow::Result<Vec<Mount>> {
     let dir = node.payloads.task_dir(&task.id);
     let mut mounts = Vec::new();
     let mut secret_env = String::new();
@@ -93,11 +94,11 @@ pub(crate) fn inject(
         let what = format!("{} {}", used.kind(), used.name);
         let target = target(used);
         if target == Path::new("/") {
-            return Err(format!("{what}: target {:?} must not be the root directory", used.target));
+            bail!("{what}: target {:?} must not be the root directory", used.target);
         }
         if used.kind() == PayloadKind::Files {
             let tree = FileTree::decode(&*data)
-                .map_err(|error| format!("invalid project files for {}: {error}", used.target))?;
+                .map_err(|error| anyhow!("invalid project files for {}: {error}", used.target))?;
             // Read-only files stay in the tmpfs. Writable copies go to disk, so that a container
             // cannot fill the host's memory.
             let (dir, options) = match used.writable {
@@ -110,36 +111,34 @@ pub(crate) fn inject(
                     true => project_files::write(&tree, &mount_changes::original(&path), None),
                     false => Ok(()),
                 })
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-            let mount = spec::mount("bind", &path, &target, &options);
-            mounts.push(mount.map_err(|error| error.to_string())?);
+                .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
+            mounts.push(spec::mount("bind", &path, &target, &options)?);
             continue;
         }
         let path = dir.join(number.to_string());
         let owner = owner(used, user, range)?;
         let mode = if used.mode == 0 { DEFAULT_MODE } else { used.mode };
         write(&path, &data, owner, mode)
-            .map_err(|error| format!("{what}: cannot write {}: {error}", path.display()))?;
-        let mount = spec::mount("bind", &path, &target, &READ_ONLY);
-        mounts.push(mount.map_err(|error| error.to_string())?);
+            .map_err(|error| anyhow!("{what}: cannot write {}: {error}", path.display()))?;
+        mounts.push(spec::mount("bind", &path, &target, &READ_ONLY)?);
     }
     if !secret_env.is_empty() {
         let path = node.payloads.env_file(&task.id);
         write(&path, secret_env.as_bytes(), (0, 0), 0o600)
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+            .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
     }
     Ok(mounts)
 }
 
 /// Converts payload data to an environment variable value.
-fn text_of(used: &PayloadReference, data: Vec<u8>) -> Result<String, String> {
+fn text_of(used: &PayloadReference, data: Vec<u8>) -> anyhow::Result<String> {
     let reason = match String::from_utf8(data) {
         Ok(text) if used.env.len() + text.len() + 2 > MAX_VARIABLE_LEN => "it exceeds 128 KiB",
         Ok(text) if !text.contains('\0') => return Ok(text),
         _ => "it is not valid text",
     };
     let (kind, name, variable) = (used.kind(), &used.name, &used.env);
-    Err(format!(
+    Err(anyhow!(
         "{kind} {name} cannot be used as variable {variable}: {reason}; mount it as a file"
     ))
 }
@@ -149,14 +148,14 @@ fn owner(
     used: &PayloadReference,
     user: (u32, u32),
     range: Option<IdRange>,
-) -> Result<(u32, u32), String> {
+) -> anyhow::Result<(u32, u32)> {
     let (uid, gid) = (used.uid.unwrap_or(user.0), used.gid.unwrap_or(user.1));
     match range {
         None => Ok((uid, gid)),
         Some(range) if uid < range.count && gid < range.count => {
             Ok((range.uid.saturating_add(uid), range.gid.saturating_add(gid)))
         }
-        Some(range) => Err(format!(
+        Some(range) => Err(anyhow!(
             "{} {}: owner {uid}:{gid} is outside the container's user namespace, which has {} IDs",
             used.kind(),
             used.name,
@@ -182,17 +181,17 @@ fn data(
     task: &Task,
     used: &PayloadReference,
     source: PayloadSource<'_>,
-) -> Result<Vec<u8>, String> {
+) -> anyhow::Result<Vec<u8>> {
     let payload = source(used)?;
     if !payload.spec.as_ref().is_some_and(|spec| spec.is_template) {
         return Ok(payload.data);
     }
     let what = format!("{} {}", used.kind(), used.name);
     let text = String::from_utf8(payload.data)
-        .map_err(|_| format!("{what} cannot be a template: it is not valid UTF-8"))?;
+        .map_err(|_| anyhow!("{what} cannot be a template: it is not valid UTF-8"))?;
     let another = |kind: PayloadKind, name: &str| text_by_name(task, kind, name, source);
     let context = TaskContext { node, task, payload: Some(&another) };
-    expand(&text, &context).map(String::into_bytes).map_err(|error| format!("{what}: {error}"))
+    expand(&text, &context).map(String::into_bytes).map_err(|error| anyhow!("{what}: {error}"))
 }
 
 /// Returns the text of another of the task's payloads, by name or target, for use in a template.
@@ -201,14 +200,14 @@ fn text_by_name(
     kind: PayloadKind,
     name: &str,
     source: PayloadSource<'_>,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let matches = |used: &&PayloadReference| {
         used.kind() == kind && (used.name == name || target(used) == resolve_target(kind, name))
     };
     let used = container.and_then(|container| container.payloads.iter().find(matches));
-    let used = used.ok_or_else(|| format!("the task has no access to {kind} {name:?}"))?;
-    String::from_utf8(source(used)?.data).map_err(|_| format!("{kind} {name} is not valid UTF-8"))
+    let used = used.ok_or_else(|| anyhow!("the task has no access to {kind} {name:?}"))?;
+    String::from_utf8(source(used)?.data).map_err(|_| anyhow!("{kind} {name} is not valid UTF-8"))
 }
 
 #[cfg(test)]
@@ -248,11 +247,15 @@ mod tests {
     fn maps_file_owner_into_user_namespace() {
         let used = reference(PayloadKind::Secret, "");
         let range = |count| Some(IdRange { uid: 1000, gid: 5000, count });
-        assert_eq!(owner(&used, (7, 8), None), Ok((33, 34)));
-        assert_eq!(owner(&used, (7, 8), range(35)), Ok((1033, 5034)));
+        assert_eq!(owner(&used, (7, 8), None).unwrap(), (33, 34));
+        assert_eq!(owner(&used, (7, 8), range(35)).unwrap(), (1033, 5034));
         let users = PayloadReference { gid: None, ..used.clone() };
-        assert_eq!(owner(&users, (7, 8), None), Ok((33, 8)), "defaults to the container's group");
-        let error = owner(&used, (7, 8), range(34)).unwrap_err();
+        assert_eq!(
+            owner(&users, (7, 8), None).unwrap(),
+            (33, 8),
+            "defaults to the container's group"
+        );
+        let error = owner(&used, (7, 8), range(34)).unwrap_err().to_string();
         assert!(error.contains("secret key") && error.contains("33:34"), "{error}");
     }
 
@@ -262,7 +265,7 @@ mod tests {
             PayloadReference { env: "LEVEL".to_owned(), ..reference(PayloadKind::Config, "") };
         assert_eq!(text_of(&used, b"debug\n".to_vec()).unwrap(), "debug\n");
         for data in [b"a\0b".to_vec(), vec![0xff, 0xfe], vec![b'a'; MAX_VARIABLE_LEN]] {
-            let error = text_of(&used, data).unwrap_err();
+            let error = text_of(&used, data).unwrap_err().to_string();
             assert!(error.contains("config key") && error.contains("LEVEL"), "{error}");
         }
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use shoal_proto::v1::Task;
 
 use super::container::image_of;
@@ -35,13 +36,13 @@ pub(crate) async fn stop_manually(
     task: &Task,
     (signal, grace): (Option<i32>, Option<Duration>),
     restart: bool,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Task { id, service_name, slot, .. } = task;
     if !container::may_run(&node.runtime, id).await {
-        return Err(format!(
+        bail!(
             "{service_name}.{slot} is not running; use \"ctl service update --force \
              {service_name}\" to recreate the service's tasks"
-        ));
+        );
     }
     if restart {
         node.restarts.request(id);

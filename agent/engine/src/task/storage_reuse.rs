@@ -6,6 +6,7 @@
 //! and its anonymous volumes until it is unassigned. A new task takes them over before its
 //! container is created, and its `lineage` tells the managers whose data it has.
 
+use anyhow::anyhow;
 use shoal_image::Image;
 use shoal_proto::v1::{Mount, MountType, Predecessor, Task, TaskState, TaskStatus};
 
@@ -39,7 +40,7 @@ pub(super) async fn take_over(
     node: &Node,
     task: &Task,
     image: &Image,
-) -> Result<Inheritance, String> {
+) -> anyhow::Result<Inheritance> {
     let local = task.predecessors.iter();
     let local = local.filter_map(|one| Some((one, node.statuses.status(&one.task_id)?)));
     let local: Vec<(&Predecessor, TaskStatus)> = local.collect();
@@ -67,7 +68,7 @@ pub(super) async fn take_over(
         let handed_over = span::spawn_blocking(move || volumes.volumes.hand_over(&from, &to)).await;
         let handed_over = handed_over.map_err(std::io::Error::from).flatten();
         handed_over
-            .map_err(|error| format!("cannot take over the volumes of task {older}: {error}"))?;
+            .map_err(|error| anyhow!("cannot take over the volumes of task {older}: {error}"))?;
     }
     let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
     let anonymous =
@@ -78,7 +79,7 @@ pub(super) async fn take_over(
     let mut reused = false;
     for older in &finished {
         let files = |error| {
-            format!("cannot take over the writable layer of task {}: {error}", older.task_id)
+            anyhow!("cannot take over the writable layer of task {}: {error}", older.task_id)
         };
         if older.same_spec && !reused {
             reused = node
@@ -96,7 +97,7 @@ pub(super) async fn take_over(
 }
 
 /// Marks the inherited volumes that the task does not mount and keeps only for a rollback.
-async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<(), String> {
+async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow::Result<()> {
     let (node, id) = (node.clone(), task.id.clone());
     let marked = span::spawn_blocking(move || {
         let mounted =
@@ -105,7 +106,7 @@ async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> Result<
     });
     let marked = marked.await.map_err(std::io::Error::from).flatten();
     marked
-        .map_err(|error| format!("cannot update the volumes inherited from earlier tasks: {error}"))
+        .map_err(|error| anyhow!("cannot update the volumes inherited from earlier tasks: {error}"))
 }
 
 /// Returns the latest task that used the slot's storage while this task was preparing, and so is

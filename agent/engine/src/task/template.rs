@@ -1,5 +1,6 @@
 //! Expands templates such as `{{.Task.Slot}}` in a task's spec.
 
+use anyhow::anyhow;
 use shoal_proto::spec::template::{TemplateContext, expand, has_placeholders};
 use shoal_proto::v1::{ContainerSpec, MountType, PayloadKind, Task};
 
@@ -8,7 +9,7 @@ use crate::node::Node;
 
 /// Expands templates in the task's environment, hostname and mount sources, applies its volume
 /// claims, and adds its `volumes_from` mounts.
-pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> Result<(), String> {
+pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> anyhow::Result<()> {
     let original = task.clone();
     let context = TaskContext { node, task: &original, payload: None };
     match task.spec.as_mut().and_then(|spec| spec.container.as_mut()) {
@@ -24,31 +25,31 @@ pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> Result<(), Strin
 fn expand_settings(
     container: &mut ContainerSpec,
     context: &impl TemplateContext,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for variable in &mut container.env {
         // Variable names are not expanded.
         if let Some((name, value)) =
             variable.split_once('=').filter(|(_, value)| has_placeholders(value))
         {
             let value =
-                expand(value, context).map_err(|error| format!("variable {name}: {error}"))?;
+                expand(value, context).map_err(|error| anyhow!("variable {name}: {error}"))?;
             *variable = format!("{name}={value}");
         }
     }
     container.hostname =
-        expand(&container.hostname, context).map_err(|error| format!("hostname: {error}"))?;
+        expand(&container.hostname, context).map_err(|error| anyhow!("hostname: {error}"))?;
     for mount in &mut container.mounts {
         if !matches!(mount.r#type(), MountType::Volume | MountType::Bind) {
             continue;
         }
         mount.source = expand(&mount.source, context)
-            .map_err(|error| format!("mount at {}: {error}", mount.target))?;
+            .map_err(|error| anyhow!("mount at {}: {error}", mount.target))?;
     }
     Ok(())
 }
 
 /// Callback that returns the text of one of the task's secrets or configs by name.
-pub(super) type Lookup<'a> = &'a dyn Fn(PayloadKind, &str) -> Result<String, String>;
+pub(super) type Lookup<'a> = &'a dyn Fn(PayloadKind, &str) -> anyhow::Result<String>;
 
 /// Template context for a task on this node.
 pub(super) struct TaskContext<'a> {
@@ -59,7 +60,7 @@ pub(super) struct TaskContext<'a> {
 }
 
 impl TemplateContext for TaskContext<'_> {
-    type Error = String;
+    type Error = anyhow::Error;
 
     fn field(&self, name: &str) -> Option<String> {
         let Task { id, service_id, service_name, slot, .. } = self.task;
@@ -79,10 +80,10 @@ impl TemplateContext for TaskContext<'_> {
         })
     }
 
-    fn call(&self, function: &str, argument: &str) -> Result<String, String> {
+    fn call(&self, function: &str, argument: &str) -> anyhow::Result<String> {
         let payload = self
             .payload
-            .ok_or_else(|| format!("{function} can be used only in secrets and configs"))?;
+            .ok_or_else(|| anyhow!("{function} can be used only in secrets and configs"))?;
         match function {
             "env" => Ok(self.variable(argument)),
             "secret" => payload(PayloadKind::Secret, argument),
@@ -110,14 +111,14 @@ mod tests {
     struct Example;
 
     impl TemplateContext for Example {
-        type Error = String;
+        type Error = anyhow::Error;
 
         fn field(&self, name: &str) -> Option<String> {
             (name == ".Task.Slot").then(|| "3".to_owned())
         }
 
-        fn call(&self, function: &str, _: &str) -> Result<String, String> {
-            Err(format!("no {function}"))
+        fn call(&self, function: &str, _: &str) -> anyhow::Result<String> {
+            Err(anyhow!("no {function}"))
         }
     }
 
@@ -156,8 +157,9 @@ mod tests {
     #[test]
     fn invalid_template_error_names_field() {
         let wrong = "{{.Task.Colour}}".to_owned();
-        let of =
-            |mut container: ContainerSpec| expand_settings(&mut container, &Example).unwrap_err();
+        let of = |mut container: ContainerSpec| {
+            expand_settings(&mut container, &Example).unwrap_err().to_string()
+        };
         let variable = ContainerSpec { env: vec![format!("A={wrong}")], ..Default::default() };
         assert!(of(variable).starts_with("variable A: template: {{.Task.Colour}} is unknown"));
         let named = ContainerSpec { hostname: wrong.clone(), ..Default::default() };

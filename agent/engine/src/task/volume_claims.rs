@@ -108,7 +108,7 @@ fn provide(
     if mount.r#type() == MountType::Bind
         && matches!(record.state(), VolumeState::New | VolumeState::Reset)
     {
-        container::create_bind_source(node, task, mount, spec).map_err(TaskError::Rejected)?;
+        container::create_bind_source(node, task, mount, spec)?;
         // The container's start reports why a source is inaccessible.
         if !fs::metadata(&record.name).is_ok_and(|found| found.is_dir() || found.is_file()) {
             return Ok(false);

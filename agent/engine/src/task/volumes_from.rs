@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::anyhow;
 use shoal_proto::v1::{ContainerSpec, Mount, Task};
 
 use super::storage_reuse::created_version;
@@ -14,14 +15,14 @@ use crate::node::Node;
 /// # Errors
 ///
 /// Returns an error if the volumes cannot be listed.
-pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> Result<(), String> {
+pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> anyhow::Result<()> {
     let Some(spec) = task.spec.as_ref().filter(|spec| !spec.volumes_from.is_empty()) else {
         return Ok(());
     };
     let local = super::all(node);
     for from in &spec.volumes_from {
         let Some(owner) = owner(node, &local, task, &from.service) else { continue };
-        let failed = |error| format!("cannot list the volumes of {}: {error}", from.service);
+        let failed = |error| anyhow!("cannot list the volumes of {}: {error}", from.service);
         for (source, target) in node.volumes.mounted_anonymous(&owner.id).map_err(failed)? {
             let is_at_target =
                 |mount: &Mount| clean(Path::new(&mount.target)) == Path::new(&target);

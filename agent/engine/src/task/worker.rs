@@ -34,6 +34,12 @@ pub(super) enum TaskError {
     Shutdown,
 }
 
+impl From<anyhow::Error> for TaskError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Rejected(error.to_string())
+    }
+}
+
 /// The reason that a running container stopped.
 enum StopReason {
     Exited(Option<ExitStatus>),
@@ -203,8 +209,7 @@ impl Worker {
         self.status.ports = container::pick_ports(&self.node, &self.task).await?;
         self.report(TaskState::Starting, "starting");
         self.until_on_disk().await?;
-        let taken_over = storage_reuse::take_over(&self.node, &self.task, &prepared).await;
-        let inherited = taken_over.map_err(TaskError::Rejected)?;
+        let inherited = storage_reuse::take_over(&self.node, &self.task, &prepared).await?;
         // From here on this task owns the storage, even if it fails.
         self.status.lineage = inherited.lineage;
         self.status.anonymous_volumes = inherited.anonymous_volumes;
@@ -277,7 +282,7 @@ impl Worker {
         match self.state().await {
             Ok(ContainerState::Running { .. }) => {
                 stop(&self.node, &self.task, None, None).await;
-                Err(TaskError::Failed(error, 1))
+                Err(TaskError::Failed(error.to_string(), 1))
             }
             // The container's own exit is more informative than the resulting hook failure.
             _ => Ok(None),

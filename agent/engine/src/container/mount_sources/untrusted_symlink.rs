@@ -62,9 +62,12 @@ impl MountSources<'_> {
     }
 
     fn untrusted_symlinks(&self, spec: &ContainerSpec) -> Vec<UntrustedSymlink> {
-        let mounts = self.host_sources.iter().map(|one| (one.path.as_path(), one.traced.clone()));
+        let mounts = self
+            .host_sources
+            .iter()
+            .map(|one| (one.path.as_path(), one.traced.as_ref().ok().cloned()));
         let devices = spec.devices.iter().map(|device| Path::new(&device.host_path));
-        let paths = mounts.chain(devices.map(|path| (path, walk(path))));
-        paths.filter_map(|(path, traced)| self.untrusted_symlink(path, &traced.ok()?)).collect()
+        let paths = mounts.chain(devices.map(|path| (path, walk(path).ok())));
+        paths.filter_map(|(path, traced)| self.untrusted_symlink(path, &traced?)).collect()
     }
 }

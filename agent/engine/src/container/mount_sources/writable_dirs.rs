@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use shoal_files::preexisting_symlinks;
 use shoal_files::shared_dirs::is_system_dir;
 use shoal_files::symlink_safe_path::TracedPath;
@@ -19,7 +20,7 @@ impl MountSources<'_> {
     /// # Errors
     ///
     /// Returns an error if the list cannot be written, for example because the disk is full.
-    pub(in crate::container) fn record(&self, container: &str) -> Result<(), String> {
+    pub(in crate::container) fn record(&self, container: &str) -> anyhow::Result<()> {
         // Check all sources before this container's own mounts count as hiding anything. Rejected
         // sources fail again when they are mounted.
         for mount in self.all {
@@ -44,7 +45,7 @@ impl MountSources<'_> {
         written.prior_links = links.filter_map(|link| pair(&link.path, &link.target)).collect();
         let listed = self.node.writable_dirs.add(&written);
         listed
-            .map_err(|error| format!("cannot record the container's writable directories: {error}"))
+            .map_err(|error| anyhow!("cannot record the container's writable directories: {error}"))
     }
 
     /// Approves the currently acceptable symlinks near a volume's root, so that they remain usable

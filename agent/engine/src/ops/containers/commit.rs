@@ -55,7 +55,7 @@ pub(super) async fn commit(
                 None => Ok(None),
             };
             let config = details?.map(|details| details.config);
-            let spec = task::effective_spec(node, task).map_err(OpError::Failed)?;
+            let spec = task::effective_spec(node, task)?;
             (config.unwrap_or_default(), spec, Vec::new())
         }
     };

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use shoal_image::Image;
 use shoal_proto::v1::copy_from_container_response::Part as FromPart;
@@ -68,20 +69,20 @@ async fn start(
             let record = container.record();
             let image = serde_json::from_str(&record.image_config);
             let spec = record.config.unwrap_or_default().spec.unwrap_or_default();
-            Ok((spec, image.map_err(|error| format!("invalid image configuration: {error}"))?))
+            Ok((spec, image.map_err(|error| anyhow!("invalid image configuration: {error}"))?))
         }
         Target::Task(task) => {
             let image = image.as_ref().map(|image| image.config.clone()).unwrap_or_default();
-            Ok::<_, String>((task::effective_spec(node, task)?, image))
+            anyhow::Ok((task::effective_spec(node, task)?, image))
         }
     };
-    let (spec, _) = described().map_err(OpError::Failed)?;
+    let (spec, _) = described()?;
     let origins = container::origins(node, target.id(), &spec);
     let mut guard = None;
     loop {
         let state = container::state(&node.runtime, target.id()).await;
         if !matches!(state, Ok(ContainerState::Running { .. })) {
-            let (spec, image) = described().map_err(OpError::Failed)?;
+            let (spec, image) = described()?;
             for mount in &spec.mounts {
                 let Some(name) = container::volume(&node.volumes, target.id(), mount) else {
                     continue;
@@ -92,8 +93,7 @@ async fn start(
             let own = rootfs.clone();
             let holder = &guard.insert(VolumeGuard::new(node)).holder;
             let ids = (target.id(), holder.as_str());
-            let provided = container::prepare_volumes(node, ids, &spec, &image, own, false).await;
-            provided.map_err(OpError::Failed)?;
+            container::prepare_volumes(node, ids, &spec, &image, own, false).await?;
         }
         let (own, has_volumes, mut has_exited) = (rootfs.clone(), guard.is_some(), false);
         let stopped = || {
@@ -103,8 +103,9 @@ async fn start(
                 has_exited = true;
                 return Err("the container has exited".to_owned());
             }
-            let (spec, image) = described()?;
+            let (spec, image) = described().map_err(|error| error.to_string())?;
             container::stopped_files(node, target.id(), &spec, &image, own)
+                .map_err(|error| error.to_string())
         };
         let started = node.runtime.archive(target.id(), &rootfs, stopped, archive, &origins).await;
         if !has_exited {
