@@ -122,11 +122,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         let running = tasks.active_ids().into_iter().chain(standalone.running_ids());
         collect_garbage(&node, &ids.collect(), &running.collect()).await;
     }
-    tokio::spawn(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
+    shoal_spawn::task(registry::serve_socket(registry.clone(), own_registry, stop.clone()));
     open_registry(&config, &registry, &role, &node, &address, &stop).await?;
     let _api_port = open_api_port(&config, &api, &role, &node, &address).await?;
     let keeper = node.clone();
-    tokio::spawn(async move { keeper.statuses.retry_failed_saves().await });
+    shoal_spawn::task(async move { keeper.statuses.retry_failed_saves().await });
     tasks.resume().await;
     let tasks = Arc::new(tokio::sync::Mutex::new(tasks));
     standalone.resume().await;
@@ -139,7 +139,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
             api_calls: api.metrics(),
             credentials: credentials.clone(),
         });
-        tokio::spawn(server::metrics::serve(listener, exporter));
+        shoal_spawn::task(server::metrics::serve(listener, exporter));
     }
     // Start serving only now. Anything created earlier would have been mistaken for a leftover of
     // the previous run.
@@ -153,8 +153,8 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         credentials,
         stop.clone(),
     );
-    let (mut local_api, mut nodes) = (tokio::spawn(local_api), tokio::spawn(nodes));
-    let docker_api = tokio::spawn(docker_api.serve(node.clone(), api.clone()));
+    let (mut local_api, mut nodes) = (shoal_spawn::task(local_api), shoal_spawn::task(nodes));
+    let docker_api = shoal_spawn::task(docker_api.serve(node.clone(), api.clone()));
     node.network.finish_recovery();
     systemd::notify_ready();
     standalone.spawn_cluster_sync();
@@ -224,7 +224,7 @@ async fn open_registry(
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     let keeper = registry.clone();
-    tokio::spawn(async move { keeper.run_replication().await });
+    shoal_spawn::task(async move { keeper.run_replication().await });
     let Some(listen) = config.registry else { return Ok(()) };
     let port = ListenerConfig {
         kind: PortKind::Registry,
@@ -234,7 +234,7 @@ async fn open_registry(
     };
     let (listener, tls) = port.open(role.clone()).await?;
     tracing::info!(address = %listener.local_addr()?, "cluster registry is listening");
-    tokio::spawn(registry::serve_port(registry.clone(), tls, listener, stop.clone()));
+    shoal_spawn::task(registry::serve_port(registry.clone(), tls, listener, stop.clone()));
     Ok(())
 }
 
@@ -389,7 +389,7 @@ fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
 
 /// Periodically protects binfmt emulators, which can be installed while containers run.
 async fn watch_emulators() {
-    while tokio::task::spawn_blocking(shoal_runtime::protect_emulators).await.is_ok() {
+    while shoal_spawn::blocking(shoal_runtime::protect_emulators).await.is_ok() {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     }
 }
@@ -403,7 +403,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     };
     let runtime =
         Runtime::open(RuntimeConfig { run_dir: config.run_dir.join("containers"), cgroup_parent })?;
-    tokio::spawn(watch_emulators());
+    shoal_spawn::task(watch_emulators());
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),

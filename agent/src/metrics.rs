@@ -51,7 +51,7 @@ impl Exporter {
     /// Creates the exporter and starts counting task events.
     pub(crate) fn start(sources: Sources) -> Self {
         let task_events = Arc::new(TaskEvents::default());
-        tokio::spawn(Arc::clone(&task_events).watch(sources.role.clone()));
+        shoal_spawn::task(Arc::clone(&task_events).watch(sources.role.clone()));
         Self { sources, task_events, cached: Mutex::default() }
     }
 
@@ -62,7 +62,7 @@ impl Exporter {
     /// Returns the metrics in the Prometheus text format.
     pub(crate) async fn scrape(self: Arc<Self>) -> anyhow::Result<Bytes> {
         // Finish even if the scraper disconnects, or it could bypass the cache.
-        let scrape = tokio::spawn(async move {
+        let scrape = shoal_spawn::task(async move {
             let mut cached = self.cached.lock().await;
             if let Some((rendered_at, text)) = &*cached
                 && rendered_at.elapsed() < CACHE_INTERVAL
@@ -95,7 +95,7 @@ impl Exporter {
             raft,
         };
         let (name, events) = (node.name.clone(), Arc::clone(&self.task_events));
-        let text = tokio::task::spawn_blocking(move || {
+        let text = shoal_spawn::blocking(move || {
             let mut text = String::new();
             page::render(&mut text, Some(name), move |page| snapshot.write(page))?;
             if let Some(store) = store {

@@ -97,7 +97,12 @@ impl Manager {
             raft::start(raft_config, transport::outbox(sender.clone(), peers.clone())).await?;
         peers.set_raft(raft.clone());
         for seed in config.seeds {
-            tokio::spawn(transport::announce(seed, sender.clone(), peers.clone(), raft.clone()));
+            shoal_spawn::task(transport::announce(
+                seed,
+                sender.clone(),
+                peers.clone(),
+                raft.clone(),
+            ));
         }
         let broker = Arc::new(LogBroker::default());
         let dispatcher = Dispatcher::new(raft.clone(), peers.clone(), Arc::clone(&broker));
@@ -113,8 +118,8 @@ impl Manager {
         );
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
-        let leader = tokio::spawn(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
-        let quorum = tokio::spawn(alerts::quorum::watch(raft.clone()));
+        let leader = shoal_spawn::task(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
+        let quorum = shoal_spawn::task(alerts::quorum::watch(raft.clone()));
         Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader, quorum })
     }
 

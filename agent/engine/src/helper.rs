@@ -91,7 +91,7 @@ impl HelperProcess {
         let id = TaskId::from_random(random_bits().map_err(io::Error::other)?).to_string();
         let container = Container { node: node.clone(), id };
         // A partly created container cannot be removed safely, so creation is never canceled.
-        tokio::spawn(container.start(command)).await.map_err(io::Error::other)?
+        shoal_spawn::task(container.start(command)).await.map_err(io::Error::other)?
     }
 
     /// Returns the next output. The last event is the exit status.
@@ -108,7 +108,7 @@ impl Container {
             node.runtime.create(&id, request(&node, &id, command)?)?;
             Ok::<_, HelperError>(())
         };
-        tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;
+        shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
         let console = self.node.runtime.attach_as_owner(&self.id).await?;
         let (runtime, id) = (self.node.runtime.clone(), self.id.clone());
         blocking(move || runtime.start(&id)).await?;

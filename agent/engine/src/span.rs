@@ -17,7 +17,7 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     let span = Span::current();
-    tokio::task::spawn_blocking(move || {
+    shoal_spawn::blocking(move || {
         let _entered = span.enter();
         work()
     })

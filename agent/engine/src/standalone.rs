@@ -269,8 +269,8 @@ impl StandaloneContainers {
 
     /// Starts the tasks that report containers to the managers and follow the cluster's networks.
     pub fn spawn_cluster_sync(&self) {
-        tokio::spawn(self.clone().run_manager_sync());
-        tokio::spawn(self.clone().watch_networks());
+        shoal_spawn::task(self.clone().run_manager_sync());
+        shoal_spawn::task(self.clone().watch_networks());
     }
 
     /// Returns the node that the containers run on.

@@ -254,7 +254,7 @@ impl Tasks {
         let node = self.node.clone();
         let id = id.to_owned();
         node.leaving().insert(id.clone(), worker.task);
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             // Clean up even if the worker panicked.
             let _ = worker.handle.await;
             let task = node.leaving().remove(&id);
@@ -320,7 +320,7 @@ fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
     let networks = assigned.networks().clone();
     let run = worker::run(node, task.clone(), networks, wanted);
-    let handle = tokio::spawn(run.instrument(span(&task)));
+    let handle = shoal_spawn::task(run.instrument(span(&task)));
     Worker { task, desired, handle }
 }
 

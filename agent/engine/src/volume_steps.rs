@@ -84,14 +84,15 @@ impl VolumeSteps {
 
     /// Starts the task that starts and cancels steps as the assignments change.
     pub fn spawn(self) {
-        tokio::spawn(self.run());
+        shoal_spawn::task(self.run());
     }
 
     async fn run(self) {
         let own = self.node().id.to_string();
         let mut assigned = self.node().volume_steps.subscribe();
         assigned.mark_changed();
-        let _cleanup = AbortOnDropHandle::new(tokio::spawn(run::clean_up(self.node().clone())));
+        let _cleanup =
+            AbortOnDropHandle::new(shoal_spawn::task(run::clean_up(self.node().clone())));
         let mut running = BTreeMap::new();
         while assigned.changed().await.is_ok() {
             let steps = assigned.borrow_and_update().clone().unwrap_or_default();
@@ -100,7 +101,7 @@ impl VolumeSteps {
             let jobs = steps.into_values().map(|step| self.job(step));
             for job in jobs.filter(|job| job.operation.acting_node() == Some(&own)) {
                 let key = (job.operation.id.clone(), job.operation.phase);
-                let start = || AbortOnDropHandle::new(tokio::spawn(run::run(job)));
+                let start = || AbortOnDropHandle::new(shoal_spawn::task(run::run(job)));
                 let task = previous.remove(&key).unwrap_or_else(start);
                 running.insert(key, task);
             }

@@ -220,7 +220,7 @@ impl Builder {
         let done = self.export_result(&spec, finished, stages, names, &report).await?;
         exchange.export(&self.store, &credentials, &cache_records, &owners, &report).await?;
         let store = Arc::clone(&self.store.inner);
-        tokio::task::spawn_blocking(move || {
+        shoal_spawn::blocking(move || {
             store.trim_steps();
             store.trim_caches(MAX_CACHE_IDLE_TIME);
         });

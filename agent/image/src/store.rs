@@ -160,7 +160,7 @@ impl ImageStore {
             inner.flush_in_background();
             Ok(Self { inner })
         };
-        let opened = tokio::task::spawn_blocking(work).await;
+        let opened = shoal_spawn::blocking(work).await;
         opened.unwrap_or_else(|_| Err(ImageError::Interrupted(root.display().to_string())))
     }
 
@@ -483,7 +483,7 @@ impl Inner {
     /// Flushes the catalog in the background.
     fn flush_in_background(self: &Arc<Self>) {
         let inner = Arc::clone(self);
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             if let Err(error) = inner.flush().await {
                 tracing::error!(%error, "cannot flush the image store; recent changes may be lost in a crash");
             }

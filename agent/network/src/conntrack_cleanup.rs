@@ -156,7 +156,7 @@ impl FlowCleaner {
             self.shared.wake.notified().await;
             let (flows, started) = (self.clone(), Instant::now());
             // On failure, the entries eventually expire.
-            match tokio::task::spawn_blocking(move || flows.clean_up()).await {
+            match shoal_spawn::blocking(move || flows.clean_up()).await {
                 Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "cannot delete stale conntrack entries");
@@ -311,7 +311,7 @@ impl FlowCleaner {
         };
         let flows = self.clone();
         if is_taken_over
-            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || flows.delete_exited()).await
+            && let Ok(Err(error)) = shoal_spawn::blocking(move || flows.delete_exited()).await
         {
             tracing::warn!(%error, "cannot delete conntrack entries of the previous container with this address");
         }

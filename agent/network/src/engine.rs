@@ -261,13 +261,13 @@ impl Engine {
         for container in engine.dns_clients().await {
             engine.update_dns_client(&container).await?;
         }
-        tokio::spawn(drift_monitor::run(engine.clone()));
+        shoal_spawn::task(drift_monitor::run(engine.clone()));
         host_addresses::watch(&engine)?;
-        tokio::spawn(engine.shared.flows.clone().run());
-        tokio::spawn(reachability::run(engine.clone(), known.clone()));
-        tokio::spawn(reachability::path_mtu::run(engine.clone(), known));
-        tokio::spawn(conntrack_limit::run(engine.clone()));
-        tokio::spawn(switch_ports::run(engine.clone(), events));
+        shoal_spawn::task(engine.shared.flows.clone().run());
+        shoal_spawn::task(reachability::run(engine.clone(), known.clone()));
+        shoal_spawn::task(reachability::path_mtu::run(engine.clone(), known));
+        shoal_spawn::task(conntrack_limit::run(engine.clone()));
+        shoal_spawn::task(switch_ports::run(engine.clone(), events));
         Ok(engine)
     }
 
@@ -555,7 +555,7 @@ impl Engine {
     /// Returns the host ports used by containers' masqueraded UDP flows. Publishing such a port
     /// would intercept their replies. Returns an empty set if conntrack cannot be read.
     pub async fn udp_source_ports(&self) -> BTreeSet<u16> {
-        let ports = tokio::task::spawn_blocking(crate::conntrack_cleanup::udp_source_ports).await;
+        let ports = shoal_spawn::blocking(crate::conntrack_cleanup::udp_source_ports).await;
         ports.ok().and_then(Result::ok).unwrap_or_default()
     }
 

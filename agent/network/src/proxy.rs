@@ -150,7 +150,7 @@ impl Proxy {
         let adopted = Supervisor::adopt(&setup, config_rx, done_tx).await;
         let (supervisor, inherited) = adopted.map_err(NetworkError::io(&setup.dir))?;
         let (counter_requests, requests) = mpsc::channel(1);
-        tokio::spawn(supervisor.run(requests));
+        shoal_spawn::task(supervisor.run(requests));
         Ok(Self {
             setup,
             sockets: Sockets::adopt(inherited),

@@ -63,7 +63,7 @@ pub(crate) fn advertise(config: &Config, listen: SocketAddr) -> watch::Receiver<
             let ip = outbound_address().unwrap_or(Ipv4Addr::LOCALHOST.into());
             let address = SocketAddr::new(ip, listen.port());
             let (sender, receiver) = watch::channel(address.to_string());
-            tokio::spawn(follow_host(address, sender));
+            shoal_spawn::task(follow_host(address, sender));
             receiver
         }
         None => watch::channel(listen.to_string()).1,

@@ -264,7 +264,7 @@ impl RoleHandle {
             control: manager.control_service(),
             gate: manager.gate(),
             routes: manager.node_routes(),
-            upkeep: tokio::spawn(maintain_files(
+            upkeep: shoal_spawn::task(maintain_files(
                 dir.clone(),
                 Arc::clone(&manager),
                 key,

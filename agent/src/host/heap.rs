@@ -14,7 +14,7 @@ pub(crate) async fn keep_trimmed() {
         shoal_runtime::trim_heap();
         started.elapsed()
     };
-    while let Ok(duration) = tokio::task::spawn_blocking(trim).await {
+    while let Ok(duration) = shoal_spawn::blocking(trim).await {
         tokio::time::sleep((duration * PAUSE_FACTOR).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
     }
 }

@@ -98,7 +98,7 @@ async fn accept(listener: TcpListener, tls: ExternalTls, role: RoleHandle, dispa
                 std::future::pending::<()>().await;
             }
         });
-        tokio::spawn(serve(connection, &LIMITS, service, Some(stays_unauthenticated)));
+        shoal_spawn::task(serve(connection, &LIMITS, service, Some(stays_unauthenticated)));
     }
 }
 

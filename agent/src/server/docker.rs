@@ -126,7 +126,7 @@ async fn serve_container(node: Node, api: UserApi, id: String) {
 
 async fn held_listener(node: &Node, id: &str) -> anyhow::Result<UnixListener> {
     let (runtime, id) = (node.runtime.clone(), id.to_owned());
-    let listener = tokio::task::spawn_blocking(move || runtime.held_socket(&id)).await??;
+    let listener = shoal_spawn::blocking(move || runtime.held_socket(&id)).await??;
     listener.set_nonblocking(true)?;
     Ok(UnixListener::from_std(listener)?)
 }

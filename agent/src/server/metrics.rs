@@ -51,7 +51,7 @@ pub(crate) async fn serve(listener: TcpListener, exporter: Exporter) {
     loop {
         let (stream, peer) = accept(|| listener.accept()).await;
         let served = listener::serve(Connection::new(stream), &LIMITS, service.clone(), None);
-        let connection = tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, served));
+        let connection = shoal_spawn::task(tokio::time::timeout(CONNECTION_TIMEOUT, served));
         connections.remove_if(AbortHandle::is_finished);
         if let Some(evicted) = connections.add(peer.ip(), connection.abort_handle()) {
             evicted.abort();

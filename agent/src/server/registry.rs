@@ -34,7 +34,7 @@ pub(crate) async fn serve_port(
         let peer = peer.ip().to_canonical();
         let Some(permit) = connections.try_acquire(host_key(peer)) else { continue };
         let service = service(registry.clone(), Caller::External(peer, None));
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             serve(Connection::new(stream), &LIMITS, service, None).await;
             drop(permit);
         });
@@ -49,7 +49,7 @@ pub(crate) async fn serve_socket(
 ) {
     let service = service(registry, Caller::Local);
     while let Some((stream, _)) = stop.run_until_cancelled(accept(|| listener.accept())).await {
-        tokio::spawn(serve(Connection::new(stream), &LIMITS, service.clone(), None));
+        shoal_spawn::task(serve(Connection::new(stream), &LIMITS, service.clone(), None));
     }
 }
 

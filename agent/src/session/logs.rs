@@ -53,7 +53,7 @@ impl Publishers {
         let id = subscription.id.clone();
         let number = self.least_used();
         let publisher = publish(self.node.clone(), self.connections[number].clone(), subscription);
-        self.running.insert(id, (number, AbortOnDropHandle::new(tokio::spawn(publisher))));
+        self.running.insert(id, (number, AbortOnDropHandle::new(shoal_spawn::task(publisher))));
     }
 
     /// Returns the index of the least used connection, creating it if needed.
@@ -70,7 +70,7 @@ impl Publishers {
 
 async fn publish(node: Node, channel: Channel, subscription: LogSubscription) {
     let (sender, stream) = mpsc::channel(BACKLOG);
-    let _read = AbortOnDropHandle::new(tokio::spawn(read(node, subscription, sender)));
+    let _read = AbortOnDropHandle::new(shoal_spawn::task(read(node, subscription, sender)));
     let mut client = DispatcherClient::new(channel);
     if let Err(error) = client.publish_logs(ReceiverStream::new(stream)).await {
         // Usually the client has disconnected.

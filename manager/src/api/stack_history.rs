@@ -65,7 +65,7 @@ impl Stacks for Api {
             0 => store.stack_revisions(stack.id).rfind(|old| old.id.number < number).cloned(),
             other => Some(Arc::clone(find_revision(&store, stack, other)?)),
         };
-        let compared = tokio::task::spawn_blocking(move || GetStackRevisionResponse {
+        let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
             revision: Some(summary(&store, &new)),
             project: new.source.as_ref().and_then(|source| source.project.clone()),
             changes: stack_history::compare(old.as_deref(), &new),

@@ -224,7 +224,7 @@ impl Api {
     ) -> Result<PlanStackResponse, Status> {
         let permit = PLANS.acquire().await;
         let (api, store) = (self.clone(), self.store().await?);
-        let planned = tokio::task::spawn_blocking(move || {
+        let planned = shoal_spawn::blocking(move || {
             let _permit = permit;
             let (mut random, mut changes) = (random::bits, Changes::default());
             let context = &mut Context { now: SystemTime::now(), random: &mut random };

@@ -51,7 +51,7 @@ impl Feed {
     /// Spawns the task that follows commits. It exits when Raft stops.
     pub(super) fn start(raft: PublishedState) -> Arc<Self> {
         let feed = Arc::new(Self::default());
-        tokio::spawn(follow(raft, Arc::clone(&feed)));
+        shoal_spawn::task(follow(raft, Arc::clone(&feed)));
         feed
     }
 

@@ -24,7 +24,7 @@ impl Writer {
     pub(super) fn start(raft: Raft) -> Self {
         let (wake, receiver) = watch::channel(());
         let waiting = Arc::default();
-        tokio::spawn(write(raft, Arc::clone(&waiting), receiver));
+        shoal_spawn::task(write(raft, Arc::clone(&waiting), receiver));
         Self { waiting, wake }
     }
 

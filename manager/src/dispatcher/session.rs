@@ -44,7 +44,7 @@ pub(super) fn serve(
 ) -> Pin<Box<dyn Stream<Item = Outbound> + Send>> {
     let (outbound, stream) = mpsc::channel(BACKLOG);
     let images = dispatcher.image_locations().begin_session(node, address);
-    tokio::spawn(async move {
+    shoal_spawn::task(async move {
         let (direct, direct_inbox) = mpsc::channel(MAX_QUEUED_SUBSCRIPTIONS);
         // Keep only the latest heartbeat, so that at most one acknowledgment is queued for a node
         // that does not read.

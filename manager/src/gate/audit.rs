@@ -121,7 +121,7 @@ impl AuditLog {
 
     fn record(&self, author: &Author, event: HistoryEntry) -> bool {
         let start_flushing = || {
-            tokio::spawn(self.clone().flush());
+            shoal_spawn::task(self.clone().flush());
             Batch::default()
         };
         self.lock().get_or_insert_with(start_flushing).add(author, event)

@@ -176,7 +176,7 @@ impl Gate {
         if !is_stored(&store, token, &ended) {
             return Ok(());
         }
-        let commit = tokio::spawn(self.clone().store_logout(token, ended));
+        let commit = shoal_spawn::task(self.clone().store_logout(token, ended));
         timeout(COMMIT_TIMEOUT, commit).await.map(drop).map_err(|_| {
             Status::unavailable(
                 "the session has ended on this manager; the other managers accept it until this \

@@ -158,7 +158,7 @@ async fn stream(
             let mut more = Some(message);
             while let Some(message) = more {
                 if message.is_snapshot() {
-                    tokio::spawn(send_snapshot(peers.clone(), channel.clone(), message));
+                    shoal_spawn::task(send_snapshot(peers.clone(), channel.clone(), message));
                 } else if message.bytes.len() > MAX_PART_SIZE {
                     for piece in split_message(&message.bytes) {
                         if parts.send(piece).await.is_err() {
@@ -209,7 +209,7 @@ async fn send_snapshot(peers: Peers, channel: Channel, snapshot: Outgoing) {
 }
 
 async fn transfer_snapshot(channel: Channel, snapshot: Outgoing) -> Result<(), SendSnapshotError> {
-    let bytes = tokio::task::spawn_blocking(|| snapshot.complete()).await??;
+    let bytes = shoal_spawn::blocking(|| snapshot.complete()).await??;
     let parts = async_stream::stream! {
         for part in split_message(&bytes) {
             yield part;

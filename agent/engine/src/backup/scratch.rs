@@ -34,7 +34,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
-        tokio::task::spawn_blocking(move || remove(&path));
+        shoal_spawn::blocking(move || remove(&path));
     }
 }
 

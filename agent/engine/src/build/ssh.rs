@@ -81,7 +81,7 @@ impl Relays {
             })
         })?;
         self.0.push(cancel.clone().drop_guard());
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             cancel.cancelled().await;
             interrupt_until_exit(thread).await
         });

@@ -68,7 +68,7 @@ async fn find_owner(
 /// Registers the network namespaces of the previous run with the DNS server again.
 pub fn restore<'a>(runtime: &'a Runtime, network: &'a Engine) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let spawn = |id| tokio::spawn(restore_one(runtime.clone(), network.clone(), id));
+        let spawn = |id| shoal_spawn::task(restore_one(runtime.clone(), network.clone(), id));
         let tasks: Vec<_> = network.dns_clients().await.into_iter().map(spawn).collect();
         let deadline = tokio::time::Instant::now() + SHIM_WAIT;
         for task in tasks {

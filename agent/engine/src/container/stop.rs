@@ -99,7 +99,7 @@ pub(crate) async fn wait_killed<F: Future<Output = ()>>(runtime: &Runtime, exite
 async fn release_killed(runtime: &Runtime) {
     let runtime = runtime.clone();
     // The caller retries on failure.
-    let _ = tokio::task::spawn_blocking(move || runtime.release_killed()).await;
+    let _ = shoal_spawn::blocking(move || runtime.release_killed()).await;
 }
 
 /// Sends a signal to a container's main process. SIGKILL goes to all processes, because the main

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use shoal_runtime::{CursorReader, LogCursor};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use super::collector::{Batch, Collector, ShipError};
 use super::{Assignment, LogShipper, LogSource, Phase};
@@ -127,7 +126,7 @@ impl Follower {
         }
         let (mut reader, collector) = (self.take_reader(), self.collector.take());
         let source = Arc::clone(&self.source);
-        let read = spawn_blocking(move || -> Result<(_, _, Batch), ShipError> {
+        let read = shoal_spawn::blocking(move || -> Result<(_, _, Batch), ShipError> {
             let mut collector = collector.map_or_else(|| Collector::new(&source), Ok)?;
             let batch = collector.read_batch(&mut reader)?;
             Ok((reader, collector, batch))
@@ -224,7 +223,7 @@ impl Follower {
     async fn discard(&mut self) -> Result<Progress, ShipError> {
         self.rewind();
         let mut reader = self.take_reader();
-        let skipped = spawn_blocking(move || {
+        let skipped = shoal_spawn::blocking(move || {
             while let Ok(Some(_)) = reader.next_ready() {}
             reader.cursor()
         });

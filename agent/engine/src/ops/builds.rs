@@ -176,7 +176,7 @@ impl BuildOps {
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);
             let ssh = PendingRequests::default();
             let forward = async {
@@ -193,7 +193,7 @@ impl BuildOps {
             };
             let work = async {
                 let _receive =
-                    AbortOnDropHandle::new(tokio::spawn(receive(parts, uploads, ssh.clone())));
+                    AbortOnDropHandle::new(shoal_spawn::task(receive(parts, uploads, ssh.clone())));
                 builder.build(runner, request, progress).await
             };
             let built = tokio::select! {

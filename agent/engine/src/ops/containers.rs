@@ -382,7 +382,7 @@ impl ContainerOps {
         let (runtime, id) = (self.node().runtime.clone(), target.id().to_owned());
         // Listing many processes can block.
         let list = move || top::processes(&runtime.processes(&id));
-        let processes = tokio::task::spawn_blocking(list).await?;
+        let processes = shoal_spawn::blocking(list).await?;
         if processes.is_empty() {
             return Err(OpError::NotRunning);
         }
@@ -401,7 +401,7 @@ impl ContainerOps {
         request: v1::GetContainerCountersRequest,
     ) -> Result<v1::GetContainerCountersResponse, OpError> {
         let (node, target) = (self.node().clone(), self.target(&request.container)?);
-        Ok(tokio::task::spawn_blocking(move || stats::counters(&node, &target)).await?)
+        Ok(shoal_spawn::blocking(move || stats::counters(&node, &target)).await?)
     }
 
     pub(crate) fn watch_node(

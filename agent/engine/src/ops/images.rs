@@ -211,7 +211,7 @@ impl ImageOps {
         let credentials = self.node.registry_auth(request.registry_auth).for_reader(request.reader);
         let (images, history) = (self.images.clone(), Arc::clone(self.standalone.history()));
         let (sender, stream) = mpsc::channel(BACKLOG);
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             let updates = sender.clone();
             let pull = images.pull(&reference, &platform, &credentials, |event| {
                 // Drop updates if the client reads slowly.
@@ -249,7 +249,7 @@ impl ImageOps {
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             let updates = sender.clone();
             let mode = if by_digest { PushMode::DigestOnly } else { PushMode::Tagged };
             let push = images.push_as(&reference, mode, &credentials, |event| {

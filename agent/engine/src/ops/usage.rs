@@ -68,7 +68,7 @@ impl UsageMonitor {
 
     /// Starts the task that records the history and measures the volumes.
     pub fn spawn(&self) {
-        tokio::spawn(self.clone().run());
+        shoal_spawn::task(self.clone().run());
     }
 
     async fn run(self) {
@@ -101,7 +101,7 @@ impl UsageMonitor {
     /// Writes the history to disk, so that it survives a restart of the agent.
     pub async fn save(&self) {
         let shared = Arc::clone(&self.0);
-        let saved = tokio::task::spawn_blocking(move || {
+        let saved = shoal_spawn::blocking(move || {
             let bytes = lock(&shared.history).encode_to_vec();
             shoal_files::atomic::replace_unsynced(&shared.history_file, bytes)
         });
@@ -113,7 +113,7 @@ impl UsageMonitor {
     /// Reads the current counters of the host and its containers.
     pub async fn sample(&self) -> Result<Sample, OpError> {
         let (standalone, volumes) = (self.0.standalone.clone(), lock(&self.0.volumes).clone());
-        Ok(tokio::task::spawn_blocking(move || Sample::read(&standalone, volumes)).await?)
+        Ok(shoal_spawn::blocking(move || Sample::read(&standalone, volumes)).await?)
     }
 
     async fn refresh(&self) -> Result<(Arc<Sample>, v1::GetUsageResponse), OpError> {

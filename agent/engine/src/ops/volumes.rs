@@ -34,7 +34,7 @@ impl VolumeOps {
         work: impl FnOnce(&StandaloneContainers) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, OpError> {
         let standalone = self.standalone.clone();
-        Ok(tokio::task::spawn_blocking(move || work(&standalone)).await??)
+        Ok(shoal_spawn::blocking(move || work(&standalone)).await??)
     }
 }
 

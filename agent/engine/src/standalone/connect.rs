@@ -168,7 +168,7 @@ impl StandaloneContainers {
                 let (standalone, before, has_lost) =
                     (self.clone(), before.clone(), has_lost.clone());
                 // Use one task per container, because a start may hang.
-                tokio::spawn(async move {
+                shoal_spawn::task(async move {
                     let _busy = entry.lock_lifecycle().await;
                     let record = entry.record();
                     let had = active(standalone.attachments_among(&record, &before));
@@ -208,7 +208,7 @@ impl StandaloneContainers {
         let (before, now) = (of(before), of(attachments));
         let (node, id) = (self.node().clone(), container.id.clone());
         let renew = move || container::update_etc_files(&node, &id, &spec, &before, &now);
-        let renewed = tokio::task::spawn_blocking(renew).await;
+        let renewed = shoal_spawn::blocking(renew).await;
         renewed.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
 }

@@ -102,7 +102,7 @@ impl StandaloneContainers {
             container::create_volumes(self.node(), &id, &spec, &image.config, &snapshot).await;
         // Volumes stay mounted only while the container runs.
         let (node, holder) = (self.node().clone(), id.clone());
-        let _ = tokio::task::spawn_blocking(move || node.volumes.release(&holder)).await;
+        let _ = shoal_spawn::blocking(move || node.volumes.release(&holder)).await;
         if created.is_ok() {
             self.change(&container, |record| record.set_removal(Removal::None));
         }
@@ -114,7 +114,7 @@ impl StandaloneContainers {
         self.emit_event(&container, "create", &[]);
         // Sync in the background, so that it overlaps with start preparation.
         let (this, created) = (self.clone(), container.clone());
-        tokio::spawn(async move { this.persist(&created).await });
+        shoal_spawn::task(async move { this.persist(&created).await });
         Ok(container)
     }
 

@@ -346,7 +346,7 @@ impl StandaloneContainers {
             address
         };
         let this = self.clone();
-        Ok((address, tokio::spawn(async move { this.require_network().await })))
+        Ok((address, shoal_spawn::task(async move { this.require_network().await })))
     }
 
     /// Releases a container's leased address, if it has one.

@@ -35,7 +35,7 @@ const REATTACH_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Spawns a task that supervises a container until it exits without being restarted.
 pub(super) fn spawn(standalone: &StandaloneContainers, container: &Arc<StandaloneContainer>) {
-    tokio::spawn(supervise(standalone.clone(), container.clone(), container.run(), None));
+    shoal_spawn::task(supervise(standalone.clone(), container.clone(), container.run(), None));
 }
 
 /// An operation that a previous agent did not complete.
@@ -94,7 +94,7 @@ impl StandaloneContainers {
             self.finish_pending(known).await;
             if !adopted.is_empty() {
                 let this = self.clone();
-                tokio::spawn(async move {
+                shoal_spawn::task(async move {
                     while let Some(container) = adopted.join_next().await {
                         this.finish_pending(container).await;
                     }
@@ -131,7 +131,7 @@ impl StandaloneContainers {
             if standalone.record().stopped_by_user {
                 standalone.run().set_exit_action(ExitAction::Stop);
             }
-            tokio::spawn(supervise(
+            shoal_spawn::task(supervise(
                 self.clone(),
                 standalone.clone(),
                 standalone.run(),
@@ -146,7 +146,7 @@ impl StandaloneContainers {
         self.apply_network().await;
         for container in known {
             if let Some(unfinished) = unfinished(&container.record(), container.is_up()) {
-                tokio::spawn(finish(self.clone(), container, unfinished));
+                shoal_spawn::task(finish(self.clone(), container, unfinished));
             }
         }
     }
@@ -374,7 +374,7 @@ fn watch_health(
         };
         tokio::join!(runs, listens);
     };
-    Some(tokio::spawn(watch.instrument(span)))
+    Some(shoal_spawn::task(watch.instrument(span)))
 }
 
 #[cfg(test)]

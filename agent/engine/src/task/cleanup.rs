@@ -95,7 +95,7 @@ fn remove_log(node: &Node, task: String) {
     if shipped.is_none() && !is_log_read(&log) {
         return remove();
     }
-    tokio::spawn(async move {
+    shoal_spawn::task(async move {
         if let Some(shipped) = shipped {
             shipped.await;
         }

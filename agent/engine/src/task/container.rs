@@ -7,8 +7,8 @@ use shoal_image::{Image, Platform, Reference, RegistryCredentials};
 use shoal_network::{AttachRequest, InterfaceSettings, NetworkError};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::mac;
-use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::spec::label::STACK_LABEL;
+use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
     ContainerSpec, GenericResource, InterfaceSpec, MountType, Network, PortSpec, PullPolicy, Task,
     TaskSpec, TaskState,
@@ -278,7 +278,7 @@ pub(super) async fn start(
 }
 
 /// Starts syncing the task's status and snapshot metadata, so that they survive a power failure.
-pub(super) fn sync_in_background(node: Node, task: String) -> tokio::task::JoinHandle<()> {
+pub(super) fn sync_in_background(node: Node, task: String) -> shoal_spawn::Blocking<()> {
     span::spawn_blocking(move || {
         let synced = node.statuses.sync(&task).and_then(|()| node.images.sync_snapshot(&task));
         if let Err(error) = synced {

@@ -27,8 +27,7 @@ pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &BTree
         let successors: Vec<String> =
             assigned.values().filter(is_successor).map(|one| one.id.clone()).collect();
         let (node, orphan) = (node.clone(), task.id.clone());
-        let kept =
-            tokio::task::spawn_blocking(move || node.volumes.preserve(&orphan, &successors)).await;
+        let kept = shoal_spawn::blocking(move || node.volumes.preserve(&orphan, &successors)).await;
         if let Err(error) = kept.map_err(io::Error::from).flatten() {
             tracing::warn!(task.id = task.id, %error, "cannot preserve the task's anonymous volumes");
         }

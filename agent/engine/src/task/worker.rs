@@ -369,7 +369,7 @@ impl Worker {
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
         let checks = check
             .map(|check| health::run(self.node.clone(), id.clone(), check, verdicts))
-            .map(|run| AbortOnDropHandle::new(tokio::spawn(run.in_current_span())));
+            .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
         let end = loop {

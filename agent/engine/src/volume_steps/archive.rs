@@ -10,7 +10,6 @@ use futures_util::TryStreamExt;
 use shoal_files::{Packer, SafeDir, Source, Walk, XattrPolicy, mirror};
 use shoal_proto::v1::{ExportVolumeRequest, VolumeOperationKind, VolumePhase};
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 
 use super::chunks::{self, Chunks};
 use super::job::data_dir;
@@ -34,7 +33,7 @@ impl VolumeSteps {
     /// Fails if the volume does not exist, is another copy or has driver options.
     pub(crate) async fn export(&self, request: ExportVolumeRequest) -> Result<Chunks, StepError> {
         let node = self.node().clone();
-        let path = spawn_blocking(move || {
+        let path = shoal_spawn::blocking(move || {
             let path = data_dir(&node, &request.name)?;
             if !request.copy_id.is_empty() {
                 node.volumes.verify(&request.name, &request.copy_id)?;

@@ -8,7 +8,6 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use shoal_proto::v1::VolumeChunk;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -22,7 +21,7 @@ pub(super) fn produce(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> Chunks {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
-    spawn_blocking(move || {
+    shoal_spawn::blocking(move || {
         let mut writer = ChunkWriter { sender, buffer: Vec::new() };
         if let Err(error) = write(&mut writer).and_then(|()| writer.send(true)) {
             // The receiver may be gone.
@@ -37,7 +36,7 @@ pub(super) fn reader(
     mut chunks: impl Stream<Item = io::Result<VolumeChunk>> + Send + Unpin + 'static,
 ) -> (ChunkReader, AbortOnDropHandle<()>) {
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
-    let feed = tokio::spawn(async move {
+    let feed = shoal_spawn::task(async move {
         while let Some(chunk) = chunks.next().await {
             if sender.send(chunk.map(|chunk| (chunk.data, chunk.last))).await.is_err() {
                 return;

@@ -70,7 +70,7 @@ impl Job {
         work: impl FnOnce(&Self) -> Result<T, StepError> + Send + 'static,
     ) -> Result<T, StepError> {
         let job = self.clone();
-        tokio::task::spawn_blocking(move || work(&job)).await?
+        shoal_spawn::blocking(move || work(&job)).await?
     }
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{Job, StepError, archive, backup, target};
@@ -104,7 +103,7 @@ pub(super) async fn clean_up(node: Node) {
     assigned.mark_changed();
     while assigned.changed().await.is_ok() {
         let node = node.clone();
-        let removed = spawn_blocking(move || {
+        let removed = shoal_spawn::blocking(move || {
             let has_ended =
                 |id: &str| node.volume_steps.borrow().iter().any(|steps| !steps.contains_key(id));
             node.volumes.remove_staging(node.id, has_ended)

@@ -64,7 +64,7 @@ impl<K: Eq + Hash, V: Send + Sync + 'static, P: Default> SingleFlight<K, V, P> {
         let progress = Arc::new(P::default());
         let (sender, result) = watch::channel(None);
         let work = begin(Arc::clone(&progress));
-        let task = tokio::spawn(async move {
+        let task = shoal_spawn::task(async move {
             sender.send_replace(Some(work.await));
         });
         let flight = Arc::new(Flight { progress, result, task: task.abort_handle() });

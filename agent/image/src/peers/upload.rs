@@ -69,7 +69,7 @@ impl ImageStore {
             // Packing a locally built layer is slow, so let it continue after this request times
             // out.
             let (store, wanted) = (self.clone(), blob.clone());
-            let packing = tokio::spawn(async move { store.open_blob(&wanted).await });
+            let packing = shoal_spawn::task(async move { store.open_blob(&wanted).await });
             if timeout_at(deadline, packing).await.is_err() {
                 return Ok(Some(ServedPart::default()));
             }

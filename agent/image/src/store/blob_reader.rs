@@ -81,7 +81,7 @@ impl OpenBlob {
 
 /// Reads exactly `length` bytes at offset `at`.
 async fn read_at(file: Arc<File>, at: u64, length: u64) -> io::Result<Bytes> {
-    let read = tokio::task::spawn_blocking(move || {
+    let read = shoal_spawn::blocking(move || {
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, at)?;
         Ok(bytes.into())

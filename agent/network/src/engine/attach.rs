@@ -358,7 +358,7 @@ impl Engine {
         }
         let netlink = self.shared.deletions.clone();
         let id = container.to_owned();
-        let work = tokio::spawn(async move {
+        let work = shoal_spawn::task(async move {
             for device in interfaces {
                 if let Err(error) = link::delete(&netlink, &device.outer).await {
                     tracing::warn!(container.id = id, %error, "cannot delete the container's interface");

@@ -41,7 +41,7 @@ pub(super) fn watch(engine: &Engine) -> Result<(), NetworkError> {
     let events = subscribe().map_err(NetworkError::io("netlink".as_ref()))?;
     engine.refresh_host_addresses()?;
     let engine = engine.clone();
-    tokio::spawn(async move {
+    shoal_spawn::task(async move {
         loop {
             // An error means that notifications were lost, which is also a change.
             let _ = events.recv_from_full().await;

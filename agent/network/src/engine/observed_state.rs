@@ -63,7 +63,7 @@ impl Engine {
     /// Returns the number of conntrack entries per container address.
     pub(crate) async fn flow_counts(&self) -> BTreeMap<IpAddr, usize> {
         let flows = self.shared.flows.clone();
-        let counts = tokio::task::spawn_blocking(move || flows.count_by_container()).await;
+        let counts = shoal_spawn::blocking(move || flows.count_by_container()).await;
         counts.map_err(std::io::Error::other).flatten().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot count conntrack entries");
             BTreeMap::new()
@@ -77,7 +77,7 @@ impl Engine {
             return;
         }
         let flows = self.shared.flows.clone();
-        let evicted = tokio::task::spawn_blocking(move || flows.evict(&throttled, count)).await;
+        let evicted = shoal_spawn::blocking(move || flows.evict(&throttled, count)).await;
         if let Err(error) = evicted.map_err(std::io::Error::other).flatten() {
             tracing::warn!(%error, "cannot evict conntrack entries of throttled containers");
         }

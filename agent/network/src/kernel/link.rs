@@ -41,7 +41,7 @@ fn connect_on_own_thread(is_strict: bool) -> Result<Handle, NetworkError> {
 /// runtime.
 pub(crate) fn connect_in_thread() -> Result<Handle, NetworkError> {
     let (connection, handle) = open(false)?;
-    tokio::spawn(connection);
+    shoal_spawn::task(connection);
     Ok(handle)
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn start(program: &Path, device: &str) -> io::Result<()> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    tokio::spawn(async move { child.wait().await });
+    shoal_spawn::task(async move { child.wait().await });
     Ok(())
 }
 

@@ -223,7 +223,7 @@ impl RequestContext<'_> {
         }
         // Use a separate task, so that a client disconnect cannot cancel a write midway.
         let receive = Arc::clone(upload).receive(guard, request.into_body());
-        tokio::spawn(receive).await.map_err(|_| RegistryError::Truncated)?
+        shoal_spawn::task(receive).await.map_err(|_| RegistryError::Truncated)?
     }
 
     /// Receives the final chunk and verifies the digest.

@@ -191,7 +191,7 @@ impl Authenticator {
             drop(permit);
             is_valid
         };
-        Ok(tokio::task::spawn_blocking(check).await.unwrap_or(false))
+        Ok(shoal_spawn::blocking(check).await.unwrap_or(false))
     }
 }
 

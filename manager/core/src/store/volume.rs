@@ -266,4 +266,3 @@ impl TryFrom<v1::ClusterVolume> for Volume {
         })
     }
 }
-

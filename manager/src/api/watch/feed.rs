@@ -75,8 +75,8 @@ impl Feed {
         let (frame_sender, frames) = watch::channel(Arc::new(first));
         let (quorum_sender, quorum) = watch::channel(Ok(()));
         let tasks = [
-            tokio::spawn(publish_frames(raft.clone(), frame_sender)),
-            tokio::spawn(check_quorum(raft.clone(), quorum_sender)),
+            shoal_spawn::task(publish_frames(raft.clone(), frame_sender)),
+            shoal_spawn::task(check_quorum(raft.clone(), quorum_sender)),
         ];
         Self { frames, quorum, tasks }
     }

@@ -70,7 +70,7 @@ impl ContainerOps {
         self.standalone.emit_target_event(&target, &action, &[("execID", id)]);
         let (output, events) = mpsc::channel(OUTPUT_CAPACITY);
         let session = Session { standalone: self.standalone.clone(), target, instance, output };
-        tokio::spawn(session.run(exec, requests));
+        shoal_spawn::task(session.run(exec, requests));
         let response =
             |part| Ok(v1::StartExecResponse { event: Some(v1::AttachResponse { part }) });
         Ok(Box::pin(ReceiverStream::new(events).map(response)))

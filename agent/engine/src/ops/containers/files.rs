@@ -52,7 +52,7 @@ impl VolumeGuard {
 impl Drop for VolumeGuard {
     fn drop(&mut self) {
         let (node, holder) = (self.node.clone(), std::mem::take(&mut self.holder));
-        tokio::task::spawn_blocking(move || node.volumes.release(&holder));
+        shoal_spawn::blocking(move || node.volumes.release(&holder));
     }
 }
 
@@ -117,7 +117,7 @@ async fn start(
 pub(super) async fn diff(node: &Node, id: &str, caller: Caller) -> Result<Vec<String>, OpError> {
     let (rootfs, _) = snapshot(node, id).await?;
     let diff = move || shoal_runtime::diff(&rootfs, &|| !caller.is_disconnected());
-    let found = tokio::task::spawn_blocking(diff).await?;
+    let found = shoal_spawn::blocking(diff).await?;
     let found = found.map_err(|error| OpError::Failed(error.to_string()))?;
     check_not_removed(node, id)?;
     Ok(found.into_iter().map(|(letter, path)| format!("{letter} {}", path.display())).collect())
@@ -270,7 +270,7 @@ pub(super) async fn copy_to(
     let input = input.into_owned_fd().map_err(|error| OpError::Internal(error.to_string()))?;
     let handle = tokio::runtime::Handle::current();
     let source = UploadReader { parts, handle, current: Bytes::new() };
-    let passed = tokio::task::spawn_blocking(move || decompress_into(source, input.into()));
+    let passed = shoal_spawn::blocking(move || decompress_into(source, input.into()));
     // A process that exits early reports the reason. If a start or removal aborted it, do not wait
     // for the stalled upload.
     let ended = process.wait().await;

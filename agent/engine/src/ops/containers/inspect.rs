@@ -253,7 +253,7 @@ pub(super) async fn add_size(node: &Node, summary: &mut ContainerSummary, caller
     let Ok(Some((snapshot, image))) = node.images.snapshot(&summary.id).await else { return };
     let caller = caller.clone();
     let own = move || directory_size::dir_size(&snapshot.upper, || !caller.is_disconnected());
-    let own = tokio::task::spawn_blocking(own);
+    let own = shoal_spawn::blocking(own);
     let Ok(own) = own.await else { return };
     summary.size_rw = Some(own);
     summary.size_root_fs = image.map(|image| image.size + own);

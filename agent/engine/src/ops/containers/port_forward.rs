@@ -38,7 +38,7 @@ impl ContainerOps {
             return Ok(Box::pin(tokio_stream::empty()));
         }
         let runtime = self.node().runtime.clone();
-        let netns = tokio::task::spawn_blocking(move || runtime.network_namespace(&id)).await??;
+        let netns = shoal_spawn::blocking(move || runtime.network_namespace(&id)).await??;
         let failed = move |error: io::Error| {
             OpError::Failed(format!(
                 "the connection to localhost:{port} in {} failed: {error}",

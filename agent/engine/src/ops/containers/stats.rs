@@ -53,7 +53,7 @@ async fn sample(
 ) -> Vec<ContainerStatsEntry> {
     let standalone = standalone.clone();
     let chosen = chosen.to_vec();
-    let measured = tokio::task::spawn_blocking(move || {
+    let measured = shoal_spawn::blocking(move || {
         let runtime = &standalone.node().runtime;
         let listed = inspect::list(&standalone, !chosen.is_empty()).into_iter();
         let wanted = listed.filter(|one| chosen.is_empty() || chosen.contains(&one.id));

@@ -56,7 +56,7 @@ pub(super) async fn logs(
     let id = target.id().to_owned();
     let path = node.log_path(&id);
     // Finding the last lines may require reading the whole log.
-    let reader = tokio::task::spawn_blocking(move || LogReader::open(&path, query)).await?;
+    let reader = shoal_spawn::blocking(move || LogReader::open(&path, query)).await?;
     let mut reader = reader.map_err(|error| OpError::LogRead { error })?;
     let runs = {
         let node = node.clone();

@@ -41,7 +41,7 @@ impl ArchiveInput {
                 let message =
                     format!("cannot read {} directly; stream its contents instead", held.path);
                 // Opening can block on an unresponsive filesystem.
-                let opened = tokio::task::spawn_blocking(move || open(&held, process?)).await;
+                let opened = shoal_spawn::blocking(move || open(&held, process?)).await;
                 let opened = opened.ok().flatten();
                 Box::new(opened.ok_or_else(|| OpError::Conflict(message))?)
             }

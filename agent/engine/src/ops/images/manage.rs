@@ -104,7 +104,7 @@ pub(super) async fn prune(
 pub(super) fn save(node: &Node, names: Vec<String>) -> OpStream<ImageArchive> {
     let (sender, stream) = mpsc::channel(BACKLOG);
     let (images, output) = (node.images.clone(), ChunkWriter(sender.clone()));
-    tokio::spawn(async move {
+    shoal_spawn::task(async move {
         if let Err(error) = images.save(&names, output).await {
             // The client may have disconnected.
             let _ = sender.send(Err(error.into())).await;

@@ -23,7 +23,7 @@ pub struct VolumeSize {
 pub(super) async fn watch(node: &Node, publish: impl Fn(Vec<VolumeSize>)) {
     loop {
         let (node, started) = (node.clone(), Instant::now());
-        if let Ok(Some(sizes)) = tokio::task::spawn_blocking(move || measure(&node)).await {
+        if let Ok(Some(sizes)) = shoal_spawn::blocking(move || measure(&node)).await {
             publish(sizes);
         }
         let pause = started.elapsed() * PAUSE_FACTOR;

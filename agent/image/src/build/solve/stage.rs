@@ -563,7 +563,7 @@ impl<'a> StageBuilder<'a> {
             while alive.changed().await.is_ok() {}
             tokio::time::sleep(CACHE_WRITE_TIMEOUT).await;
         };
-        let task = tokio::spawn(async move {
+        let task = shoal_spawn::task(async move {
             tokio::select! {
                 done = work => {
                     if let Err(error) = done {

@@ -62,9 +62,9 @@ impl Layer {
             sender
                 .send_replace(Some(result.map(|(digest, lease)| (digest, Some(Arc::new(lease))))));
         };
-        tokio::spawn(async move {
+        shoal_spawn::task(async move {
             let _permit = hashing.acquire().await;
-            tokio::task::spawn_blocking(settle).await
+            shoal_spawn::blocking(settle).await
         });
         Arc::new(Self { name, hashed, _lease: lease })
     }

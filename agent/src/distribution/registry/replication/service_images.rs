@@ -41,7 +41,9 @@ impl ImageReplicator {
             for image in replicas::images(store) {
                 let replica = Replica { image, worker: worker.clone() };
                 let task = previous.remove(&replica).unwrap_or_else(|| {
-                    AbortOnDropHandle::new(tokio::spawn(replica.clone().maintain(registry.clone())))
+                    AbortOnDropHandle::new(shoal_spawn::task(
+                        replica.clone().maintain(registry.clone()),
+                    ))
                 });
                 self.tasks.insert(replica, task);
             }
