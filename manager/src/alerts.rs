@@ -1,19 +1,19 @@
-//! Evaluates alerts on the leader and delivers them. This module only does I/O; the rules are in
-//! [`shoal_core::alert`]. It runs in tasks of its own, so it never delays the control loops.
+//! Evaluates alerts on the leader and delivers them. The rules are in [`shoal_core::alert`].
 
-mod delivery;
+pub(crate) mod delivery;
 mod message;
 pub(crate) mod quorum;
 pub(crate) mod webhook;
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_core::alert::Evaluator;
-use tokio::task::JoinSet;
+use shoal_core::store::{Change, Changes, Store};
 
-use crate::raft::{ProposeError, Raft};
-use crate::transaction;
+use crate::loops::{Environment, Loop, Now, Step};
+use crate::raft::{Commit, ProposeError, Raft};
 
 /// Minimum pause between evaluations.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,42 +23,70 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
-/// Evaluates and delivers alerts until the future is dropped.
-pub(crate) async fn run(raft: &Raft) {
-    let mut tasks = JoinSet::new();
-    tasks.spawn(evaluate(raft.clone()));
-    tasks.spawn(delivery::run(raft.clone()));
-    tasks.join_next().await;
+/// Raises and resolves alerts. It polls, because no commit reports an unreachable manager.
+pub(crate) struct AlertLoop {
+    env: Arc<dyn Environment>,
+    last: Evaluation,
+    /// The evaluation whose changes are being committed.
+    proposed: Option<Evaluation>,
+    pause: Duration,
+    /// Uptime before which no evaluation starts.
+    paused_until: Duration,
 }
 
-async fn evaluate(raft: Raft) {
-    let mut evaluator = Evaluator::default();
-    let (mut evaluated, mut evaluated_at) = (None, Instant::now());
-    let mut pause = CHECK_INTERVAL;
-    loop {
-        tokio::time::sleep(pause).await;
-        let (store, unreachable) = (raft.store(), unreachable_managers(&raft));
+#[derive(Default)]
+struct Evaluation {
+    evaluator: Evaluator,
+    /// The store's version and the unreachable managers.
+    inputs: Option<(u64, BTreeSet<u64>)>,
+    uptime: Duration,
+}
+
+impl AlertLoop {
+    pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
+        Self {
+            env: Arc::clone(env),
+            last: Evaluation::default(),
+            proposed: None,
+            pause: CHECK_INTERVAL,
+            paused_until: env.uptime() + CHECK_INTERVAL,
+        }
+    }
+}
+
+impl Loop for AlertLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        if now.uptime < self.paused_until {
+            return Step::sleep_until(self.paused_until);
+        }
+        let (last, unreachable) = (&self.last, self.env.unreachable_managers());
         let inputs = Some((store.version(), unreachable.clone()));
-        let is_due = evaluator.depends_on_time() && evaluated_at.elapsed() >= RECHECK_INTERVAL;
-        if inputs == evaluated && !is_due {
-            continue;
+        let is_due =
+            last.evaluator.depends_on_time() && now.uptime >= last.uptime + RECHECK_INTERVAL;
+        let mut changes = Changes::default();
+        if inputs != last.inputs || is_due {
+            let evaluator = last.evaluator.run(store, &unreachable, &mut now.context, &mut changes);
+            let uptime = self.env.uptime();
+            self.pause = ((uptime - now.uptime) * PAUSE_FACTOR).clamp(CHECK_INTERVAL, MAX_PAUSE);
+            self.proposed = Some(Evaluation { evaluator, inputs, uptime });
         }
-        let committed = transaction::commit(&raft, store, |store, context, changes| {
-            let start = Instant::now();
-            let next = evaluator.run(store, &unreachable, context, changes);
-            Ok::<_, ProposeError>((next, start.elapsed()))
-        })
-        .await;
-        match committed {
-            Ok(((next, duration), _)) => {
-                (evaluator, evaluated, evaluated_at) = (next, inputs, Instant::now());
-                pause = (duration * PAUSE_FACTOR).clamp(CHECK_INTERVAL, MAX_PAUSE);
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot commit alerts; retrying");
-                pause = MAX_PAUSE;
-            }
+        self.paused_until = self.env.uptime() + self.pause;
+        Step::new(changes, Some(self.paused_until))
+    }
+
+    fn committed(&mut self, _: Option<&Commit>) {
+        if let Some(proposed) = self.proposed.take() {
+            self.last = proposed;
         }
+    }
+
+    fn rejected(&mut self, _: &Store, _: Vec<Change>, error: &ProposeError) -> Vec<Change> {
+        self.proposed = None;
+        self.paused_until = match error {
+            ProposeError::Conflict(_) => Duration::ZERO,
+            _ => self.env.uptime() + MAX_PAUSE,
+        };
+        Vec::new()
     }
 }
 

@@ -4,18 +4,15 @@
 //! CA is dropped. Each phase starts once every node has completed the previous one. A node that is
 //! down blocks the rotation until it returns or is removed.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use shoal_core::store::{Cluster, Object, Store};
+use shoal_core::store::{Changes, Cluster, Object, Store};
 use shoal_proto::v1::ClusterState;
-use tokio::sync::broadcast::error::RecvError;
 
 use crate::ca::{CaError, ClusterCa, ca_digests};
-use crate::raft::{ProposeError, Raft};
-use crate::transaction;
+use crate::loops::{Loop, Now, Step};
+use crate::raft::Commit;
 
-/// Delay before retrying a phase change that failed to commit.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of rotations that an API token survives.
 const MAX_FORMER_API_CERTIFICATES: usize = 16;
 
@@ -47,10 +44,11 @@ pub(crate) fn pending_nodes(store: &Store) -> Vec<String> {
 
 /// Returns the cluster state for the next phase, if all nodes have completed the current one.
 fn next_phase(store: &Store) -> Option<ClusterState> {
-    let mut state = store.cluster()?.state.clone();
+    let state = &store.cluster()?.state;
     if state.next_root.is_none() || !pending_nodes(store).is_empty() {
         return None;
     }
+    let mut state = state.clone();
     if state.next_root_issues {
         state.root = state.next_root.take();
         state.next_root_issues = false;
@@ -60,40 +58,30 @@ fn next_phase(store: &Store) -> Option<ClusterState> {
     Some(state)
 }
 
-/// Advances root CA rotations until this manager loses leadership.
-pub(crate) async fn run(raft: &Raft) {
-    let mut commits = raft.commits().1;
-    loop {
-        let step = transaction::commit(raft, raft.store(), |store, context, changes| {
-            let Some((cluster, state)) = store.cluster().zip(next_phase(store)) else {
-                return Ok(None);
-            };
-            let done = state.next_root.is_none();
-            changes.update(context, Cluster { state, ..(**cluster).clone() });
-            Ok(Some(done))
-        });
-        match step.await {
-            Ok((Some(done), _)) => {
-                tracing::info!(done, "root CA rotation advanced");
-                continue;
-            }
-            Ok((None, _)) => {}
-            Err(ProposeError::Conflict(_) | ProposeError::Storage(_)) => {
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            }
-            Err(_) => return,
-        }
-        loop {
-            match commits.recv().await {
-                Ok(commit) if !commit.touches(affects_rotation) => {}
-                Ok(_) | Err(RecvError::Lagged(_)) => break,
-                Err(RecvError::Closed) => return,
-            }
-        }
-    }
+/// Advances root CA rotations.
+#[derive(Default)]
+pub(crate) struct RotationLoop {
+    /// Whether the last proposed phase completes the rotation.
+    is_done: bool,
 }
 
-fn affects_rotation(object: &Object) -> bool {
-    matches!(object, Object::Node(_) | Object::Cluster(_))
+impl Loop for RotationLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let mut changes = Changes::default();
+        if let Some((cluster, state)) = store.cluster().zip(next_phase(store)) {
+            self.is_done = state.next_root.is_none();
+            changes.update(&now.context, Cluster { state, ..(**cluster).clone() });
+        }
+        Step::new(changes, None)
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        commit.touches(|object| matches!(object, Object::Node(_) | Object::Cluster(_)))
+    }
+
+    fn committed(&mut self, commit: Option<&Commit>) {
+        if commit.is_some() {
+            tracing::info!(done = self.is_done, "root CA rotation advanced");
+        }
+    }
 }

@@ -7,69 +7,100 @@ mod error;
 mod internal_ca;
 mod verify;
 
-use std::collections::HashMap;
-use std::iter;
 use std::sync::Arc;
+use std::task::{self, Poll};
 use std::time::{Duration, SystemTime};
 
 use shoal_core::clock_random::Context;
 use shoal_core::ingress::certificates::{self, Attempt, Failure, IssuedCertificate, Source};
-use shoal_core::store::{Changes, Event, Object, Service, Store};
+use shoal_core::store::{Change, Changes, Event, Object, Service, Store};
 use shoal_proto::v1::KeyPairPem;
 use tokio::sync::Mutex;
-use tokio::sync::broadcast::Receiver;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::error::IssueError;
 use crate::dispatcher::Dispatcher;
+use crate::loops::{Environment, Jobs, Loop, Now, Step};
 use crate::raft::{Commit, ProposeError, Raft};
 use crate::transaction;
 
 /// Maximum number of concurrent attempts per kind of source.
 const MAX_ATTEMPTS: usize = 16;
-/// Maximum sleep while a timer is pending, because the wall clock may be adjusted.
+/// Maximum sleep while a timer is pending.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 /// Delay before retrying a commit that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Performs attempts. Clones share the lock.
-#[derive(Clone)]
-struct Issuer {
-    raft: Raft,
-    dispatcher: Dispatcher,
-    /// Keeps concurrent orders from each registering an ACME account.
-    registration: Arc<Mutex<()>>,
+/// Starts the attempts that are due and records their results.
+pub(crate) struct CertificateLoop {
+    env: Arc<dyn Environment>,
+    /// The attempts whose results are not stored yet.
+    running: Vec<Attempt>,
+    jobs: Jobs<(Attempt, Result<IssuedCertificate, Failure>)>,
 }
 
-/// Keeps all certificates current. Never returns; drop the future when leadership is lost.
-pub(crate) async fn run(raft: &Raft, dispatcher: &Dispatcher) {
-    let issuer =
-        Issuer { raft: raft.clone(), dispatcher: dispatcher.clone(), registration: Arc::default() };
-    let mut tasks = JoinSet::new();
-    let mut running: HashMap<tokio::task::Id, Attempt> = HashMap::new();
-    loop {
-        let commits = raft.commits().1;
-        let (plan, _) = issuer.commit(certificates::reconcile).await;
+impl CertificateLoop {
+    pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
+        Self { env: Arc::clone(env), running: Vec::new(), jobs: Jobs::new() }
+    }
+}
+
+impl Loop for CertificateLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let mut changes = Changes::default();
+        // A commit can update each record only once, so the results get their own step.
+        if !self.jobs.finished.is_empty() {
+            for (attempt, result) in &self.jobs.finished {
+                attempt.finish(store, result, &now.context, &mut changes);
+            }
+            return Step::new(changes, Some(now.uptime));
+        }
+        let plan = certificates::reconcile(store, &mut now.context, &mut changes);
         for attempt in plan.due {
             let tls = attempt.source.tls();
-            let similar = running.values().filter(|other| other.source.tls() == tls).count();
-            if similar < MAX_ATTEMPTS && !running.values().any(|other| *other == attempt) {
-                running.insert(tasks.spawn(issuer.clone().perform(attempt.clone())).id(), attempt);
+            let similar = self.running.iter().filter(|other| other.source.tls() == tls).count();
+            if similar < MAX_ATTEMPTS && !self.running.contains(&attempt) {
+                self.running.push(attempt.clone());
+                self.jobs.start(perform(Arc::clone(&self.env), attempt));
             }
         }
-        let delay = plan.wake_at.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
-        tokio::select! {
-            () = relevant_commit(commits) => {}
-            () = sleep(delay.unwrap_or_default().min(MAX_SLEEP)), if delay.is_some() => {}
-            Some(ended) = tasks.join_next_with_id() => {
-                // Collect all finished attempts, because each pass visits every host.
-                for ended in iter::once(ended).chain(iter::from_fn(|| tasks.try_join_next_with_id())) {
-                    running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
-                }
-            }
+        Step::new(changes, plan.wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        commit.events.iter().any(is_relevant)
+    }
+
+    fn committed(&mut self, _: Option<&Commit>) {
+        for (attempt, _) in self.jobs.finished.drain(..) {
+            self.running.retain(|other| *other != attempt);
         }
     }
+
+    fn rejected(&mut self, _: &Store, _: Vec<Change>, error: &ProposeError) -> Vec<Change> {
+        if !matches!(error, ProposeError::Conflict(_)) {
+            tracing::warn!(%error, "cannot store a certificate; retrying");
+        }
+        Vec::new()
+    }
+
+    fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        self.jobs.poll(context)
+    }
+}
+
+async fn perform(
+    env: Arc<dyn Environment>,
+    attempt: Attempt,
+) -> (Attempt, Result<IssuedCertificate, Failure>) {
+    let result = env.obtain(&attempt).await;
+    match &result {
+        Ok(issued) => tracing::info!(attempt.host, issued.issuer, "obtained a certificate"),
+        Err(failure) => {
+            tracing::warn!(attempt.host, error = failure.message, "cannot obtain a certificate");
+        }
+    }
+    (attempt, result)
 }
 
 /// Returns whether an event can change which certificates are needed or when they are due.
@@ -86,17 +117,19 @@ fn is_relevant(event: &Event) -> bool {
     })
 }
 
-async fn relevant_commit(mut commits: Receiver<Box<Commit>>) {
-    while let Ok(commit) = commits.recv().await {
-        if commit.from_snapshot || commit.events.iter().any(is_relevant) {
-            return;
-        }
-    }
-    // Commits were missed, or Raft has stopped.
-    sleep(RETRY_INTERVAL).await;
+/// Obtains certificates from their sources.
+pub(crate) struct Issuer {
+    raft: Raft,
+    dispatcher: Dispatcher,
+    /// Keeps concurrent orders from each registering an ACME account.
+    registration: Mutex<()>,
 }
 
 impl Issuer {
+    pub(crate) fn new(raft: Raft, dispatcher: Dispatcher) -> Self {
+        Self { raft, dispatcher, registration: Mutex::default() }
+    }
+
     /// Commits the changes of `decide`. It retries until it succeeds, because a lost result would
     /// cause another order.
     async fn commit<T>(
@@ -116,23 +149,11 @@ impl Issuer {
         }
     }
 
-    async fn perform(self, attempt: Attempt) {
-        let result = self.obtain(&attempt).await.map_err(Failure::from);
-        match &result {
-            Ok(issued) => tracing::info!(attempt.host, issued.issuer, "obtained a certificate"),
-            Err(failure) => {
-                tracing::warn!(
-                    attempt.host,
-                    error = failure.message,
-                    "cannot obtain a certificate"
-                );
-            }
-        }
-        self.commit(|store, context, changes| attempt.finish(store, &result, context, changes))
-            .await;
+    pub(crate) async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {
+        self.issue(attempt).await.map_err(Failure::from)
     }
 
-    async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, IssueError> {
+    async fn issue(&self, attempt: &Attempt) -> Result<IssuedCertificate, IssueError> {
         let pem = match &attempt.source {
             Source::Acme(_) => self.order(attempt).await?,
             Source::Internal => self.sign(&attempt.host).await?,

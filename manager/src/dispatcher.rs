@@ -21,15 +21,14 @@ use shoal_core::image::locations::ImageLocations;
 use shoal_core::lookup::LookupError;
 use shoal_core::network;
 use shoal_core::node::{self, Registration};
-use shoal_core::settings::Settings;
 use shoal_core::standalone_container::{self, AttachError, AttachmentRequest};
 use shoal_core::store::{Changes, Store};
 use shoal_core::volume_operation;
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,
     CreateLocalNetworkResponse, EndSearchRequest, EndSearchResponse, ErrorReason, FindBlobRequest,
-    FindBlobResponse, Hello, ManagerMessage, NodeState, PublishLogsRequest, PublishLogsResponse,
-    Redirect, RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, ReportRemovedImagesRequest,
+    FindBlobResponse, Hello, ManagerMessage, PublishLogsRequest, PublishLogsResponse, Redirect,
+    RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, ReportRemovedImagesRequest,
     ReportRemovedImagesResponse, ReportVolumeStepRequest, ReportVolumeStepResponse,
     SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
     manager_message,
@@ -52,8 +51,6 @@ use reports::Writer;
 
 /// Interval between agent heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between heartbeat timeout checks.
-const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time within which a new session must send its Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,34 +110,9 @@ impl Dispatcher {
         self.shared.feed.all_acked(version).await;
     }
 
-    /// Marks nodes down when their heartbeats time out. Each node first gets a full timeout, plus
-    /// `extra_grace` after a cluster recovery, to connect to this leader. Never returns; drop the
-    /// future when leadership is lost.
-    pub(crate) async fn watch_nodes(&self, extra_grace: Duration) {
-        let store = self.shared.raft.store();
-        let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-        self.liveness().reset(ready.map(|node| node.id), self.now() + extra_grace);
-        drop(store);
-        let mut check = tokio::time::interval(LIVENESS_CHECK_INTERVAL);
-        loop {
-            check.tick().await;
-            let store = self.shared.raft.store();
-            let settings = Settings::from_store(&store);
-            let timeout = |id| node::heartbeat_timeout(&store, &settings, id);
-            let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-            self.liveness().track(ready.map(|node| node.id), self.now());
-            let can_commit = self.shared.raft.is_responsive();
-            let timed_out = self.liveness().take_timed_out(timeout, self.now(), can_commit);
-            if !timed_out.is_empty() {
-                self.mark_down(&timed_out).await;
-            }
-            let back = |node: &NodeId| self.liveness().is_accepted(*node);
-            let down = store.nodes().filter(|node| node.status.state() == NodeState::Down);
-            let back: Vec<NodeId> = down.map(|node| node.id).filter(back).collect();
-            if !back.is_empty() {
-                self.mark_ready(&back).await;
-            }
-        }
+    /// Returns the nodes' heartbeats, which are timed with [`Self::now`].
+    pub(crate) fn heartbeats(&self) -> &Mutex<Liveness> {
+        &self.shared.liveness
     }
 
     fn liveness(&self) -> MutexGuard<'_, Liveness> {
@@ -151,7 +123,7 @@ impl Dispatcher {
         self.shared.image_locations.lock()
     }
 
-    fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.shared.origin.elapsed()
     }
 }
@@ -433,34 +405,6 @@ impl Dispatcher {
             Ok(())
         })
         .await
-    }
-
-    async fn mark_down(&self, nodes: &[NodeId]) {
-        tracing::warn!(?nodes, "nodes are down");
-        let noted = self.change(|store, context, changes| {
-            let known = nodes.iter().filter_map(|id| store.node(*id));
-            for old in known.filter(|node| node.status.state() == NodeState::Ready) {
-                node::record_changes(old, node::marked_down(old, context.now), context, changes);
-            }
-            Ok(())
-        });
-        if let Err(error) = noted.await {
-            tracing::warn!(error = error.message(), "cannot mark nodes as down");
-        }
-    }
-
-    /// Marks nodes ready that reconnected while they were being marked down.
-    async fn mark_ready(&self, nodes: &[NodeId]) {
-        let noted = self.change(|store, context, changes| {
-            let known = nodes.iter().filter_map(|id| store.node(*id));
-            for old in known.filter(|node| node.status.state() == NodeState::Down) {
-                node::record_changes(old, node::marked_ready(old, context.now), context, changes);
-            }
-            Ok(())
-        });
-        if let Err(error) = noted.await {
-            tracing::warn!(error = error.message(), "cannot mark nodes as ready");
-        }
     }
 
     async fn change(

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use shoal_core::encryption;
-use shoal_proto::v1::EncryptionMode;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::time::{Instant, sleep};
+use shoal_core::store::{Changes, Store};
+use shoal_proto::v1::{ClusterEncryption, EncryptionMode};
 
-use crate::raft::{ProposeError, Raft};
-use crate::transaction;
+use crate::loops::{Loop, Now, Step};
+use crate::raft::Commit;
 
 /// Time for all handshakes. WireGuard repeats a lost handshake after five seconds.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -18,41 +17,42 @@ const VERIFY_TIMEOUT_PER_NODE: Duration = Duration::from_millis(50);
 /// Interval between checks of a running verification. Each check visits all nodes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Concludes verifications for as long as this manager is the leader.
-pub(crate) async fn run(raft: &Raft) {
-    loop {
-        let (store, mut commits) = raft.commits();
-        let mut setting = encryption::setting(&store);
-        drop(store);
-        while setting.mode() != EncryptionMode::Verifying {
-            setting = match commits.recv().await {
-                Ok(commit) => encryption::setting(&commit.store),
-                Err(RecvError::Lagged(_)) => encryption::setting(&raft.store()),
-                Err(RecvError::Closed) => return,
-            };
+/// Concludes verifications.
+#[derive(Default)]
+pub(crate) struct EncryptionLoop {
+    /// The setting that is being verified, and the uptime at which that times out.
+    running: Option<(ClusterEncryption, Duration)>,
+}
+
+impl Loop for EncryptionLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let setting = encryption::setting(store);
+        if setting.mode() != EncryptionMode::Verifying {
+            self.running = None;
+            return Step::default();
         }
-        drop(commits);
-        let nodes = raft.store().nodes().count() as u32;
-        let deadline = Instant::now() + VERIFY_TIMEOUT + VERIFY_TIMEOUT_PER_NODE * nodes;
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            let step = transaction::commit(raft, raft.store(), |store, context, changes| {
-                let is_running = encryption::setting(store) == setting;
-                if is_running
-                    && let Some(cluster) = store.cluster()
-                    && let Some(outcome) = encryption::conclude(store, Instant::now() > deadline)
+        let mut changes = Changes::default();
+        match &self.running {
+            Some((running, deadline)) if *running == setting => {
+                if let Some(cluster) = store.cluster()
+                    && let Some(outcome) = encryption::conclude(store, now.uptime > *deadline)
                 {
                     let mut cluster = (**cluster).clone();
                     cluster.state.encryption = Some(outcome);
-                    changes.update(context, cluster);
+                    changes.update(&now.context, cluster);
                 }
-                Ok(is_running)
-            });
-            match step.await {
-                Ok((false, _)) => break,
-                Ok((true, _)) | Err(ProposeError::Conflict(_) | ProposeError::Storage(_)) => {}
-                Err(_) => return,
+            }
+            _ => {
+                let nodes = store.nodes().count() as u32;
+                let deadline = now.uptime + VERIFY_TIMEOUT + VERIFY_TIMEOUT_PER_NODE * nodes;
+                self.running = Some((setting, deadline));
             }
         }
+        Step::new(changes, Some(now.uptime + CHECK_INTERVAL))
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        self.running.is_none()
+            && encryption::setting(&commit.store).mode() == EncryptionMode::Verifying
     }
 }

@@ -1,26 +1,27 @@
-//! Runs the control loops while this manager is the leader. This module only does I/O; the logic is
-//! in `shoal_core::control`.
+//! Runs [`loops::all`] while this manager is the leader, and provides their I/O.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use shoal_core::clock_random::Context;
-use shoal_core::control_loops::Control;
+use parking_lot::Mutex;
+use shoal_core::alert::outbox::Batch;
+use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::raft_membership;
-use shoal_core::store::Store;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use shoal_core::store::{Change, Notifier};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::bootstrap::Bootstrap;
+use crate::certificates::Issuer;
 use crate::dispatcher::Dispatcher;
-use crate::raft::{Commit, ProposeError, Raft};
-use crate::{alerts, ca_rotation, certificates, encryption, membership, random};
+use crate::loops::{self, Environment, NotifyError};
+use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState, Raft};
+use crate::{alerts, random};
 
-/// Maximum sleep while a timer is pending, because the wall clock may be adjusted.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
-/// Retry delay after a storage error.
+/// Retry delay after a failed bootstrap.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before retrying an oversized pass with a smaller batch.
-const SHRINK_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Extra heartbeat grace period after a forced recovery, because nodes first try the old managers'
 /// addresses.
 const RECOVERY_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -44,8 +45,7 @@ pub(crate) async fn run(
                 continue;
             }
         }
-        // A task exited, either because a proposal was rejected or because leadership was lost and
-        // that is not visible yet.
+        // The bootstrap failed, or leadership was lost and that is not visible yet.
         tokio::time::sleep(RESTART_DELAY).await;
     }
 }
@@ -73,15 +73,15 @@ async fn lead(
             }
         }
     }
-    tokio::select! {
-        () = control(raft) => {}
-        () = alerts::run(raft) => {}
-        () = membership::run(raft) => {}
-        () = certificates::run(raft, dispatcher) => {}
-        () = ca_rotation::run(raft) => {}
-        () = encryption::run(raft) => {}
-        () = dispatcher.watch_nodes(extra_grace) => {}
-    }
+    let env: Arc<dyn Environment> = Arc::new(ManagerEnvironment {
+        raft: raft.clone(),
+        published: raft.published(),
+        dispatcher: dispatcher.clone(),
+        issuer: Issuer::new(raft.clone(), dispatcher.clone()),
+    });
+    // Each loop has its own task, so that a long step delays no other loop.
+    let mut tasks = JoinSet::from_iter(loops::all(&env, extra_grace));
+    tasks.join_next().await;
 }
 
 /// Transfers leadership to an up-to-date manager, if there is one, and waits briefly for the
@@ -101,90 +101,68 @@ pub(crate) async fn hand_over(raft: &Raft) {
     let _ = tokio::time::timeout(TRANSFER_TIMEOUT, raft.deposed()).await;
 }
 
-async fn control(raft: &Raft) {
-    let (mut store, mut commits) = raft.commits();
-    let mut control = Control::new(&store);
-    let origin = Instant::now();
-    loop {
-        let now = SystemTime::now();
-        let mut random = random::bits;
-        let mut context = Context { now, random: &mut random };
-        let pass = control.run(&store, origin.elapsed(), &mut context);
-        let mut wake_at = pass.wake_at;
-        let mut changes = pass.changes;
-        while !changes.is_empty() {
-            match raft.propose(changes.clone()).await {
-                Ok(_) => {
-                    control.committed();
-                    break;
-                }
-                Err(ProposeError::Conflict(conflict)) => {
-                    tracing::debug!(%conflict, "control pass conflicted with a newer commit; retrying");
-                    let left = control.handle_conflict(&store, changes, &conflict);
-                    changes = left.unwrap_or_else(|| {
-                        (store, commits) = raft.commits();
-                        control.resync(&store);
-                        Vec::new()
-                    });
-                    // Observe the conflicting commits before the next pass.
-                    wake_at = Some(now);
-                    continue;
-                }
-                Err(
-                    ProposeError::NotLeader { .. }
-                    | ProposeError::LeaderChanged
-                    | ProposeError::Stopped,
-                ) => return,
-                Err(ProposeError::TooLarge { .. }) => {
-                    control.shrink_batch();
-                    control.resync(&store);
-                    // Observe other commits in the meantime, since they may shrink the pass.
-                    wake_at = Some(now + SHRINK_RETRY_DELAY);
-                }
-                Err(error @ (ProposeError::Storage(_) | ProposeError::Members(_))) => {
-                    tracing::error!(%error, "the control loops cannot commit");
-                    control.resync(&store);
-                    wake_at = Some(now + RETRY_INTERVAL);
-                }
-            }
-            break;
-        }
-        let sleep = wake_at.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
-        let sleep = sleep.map(|sleep| sleep.min(MAX_SLEEP));
-        let next = tokio::select! {
-            commit = commits.recv() => Some(commit),
-            () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => None,
-        };
-        // Advance `store` only together with the events that the loops observe.
-        let mut next = match next {
-            None => commits.try_recv(),
-            Some(Ok(commit)) => Ok(commit),
-            Some(Err(RecvError::Lagged(missed))) => Err(TryRecvError::Lagged(missed)),
-            Some(Err(RecvError::Closed)) => Err(TryRecvError::Closed),
-        };
-        loop {
-            match next {
-                Ok(commit) => observe_commit(&mut control, &mut store, *commit),
-                Err(TryRecvError::Lagged(_)) => {
-                    (store, commits) = raft.commits();
-                    control.resync(&store);
-                }
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Closed) => return,
-            }
-            next = commits.try_recv();
-        }
-    }
+struct ManagerEnvironment {
+    raft: Raft,
+    published: PublishedState,
+    dispatcher: Dispatcher,
+    issuer: Issuer,
 }
 
-fn observe_commit(control: &mut Control, store: &mut Store, commit: Commit) {
-    // The initial snapshot may already include this commit.
-    if commit.index <= store.version() && !commit.from_snapshot {
-        return;
+#[tonic::async_trait]
+impl Environment for ManagerEnvironment {
+    fn now(&self) -> SystemTime {
+        SystemTime::now()
     }
-    match commit.from_snapshot {
-        true => control.resync(&commit.store),
-        false => control.observe(&commit.store, &commit.events),
+
+    fn uptime(&self) -> Duration {
+        self.dispatcher.now()
     }
-    *store = commit.store;
+
+    async fn sleep_until(&self, uptime: Duration) {
+        tokio::time::sleep(uptime.saturating_sub(self.uptime())).await;
+    }
+
+    fn random(&self) -> u128 {
+        random::bits()
+    }
+
+    fn raft(&self) -> &PublishedState {
+        &self.published
+    }
+
+    async fn propose(&self, changes: Vec<Change>) -> Result<Commit, ProposeError> {
+        self.raft.propose(changes).await
+    }
+
+    async fn caught_up(&self) -> Result<BTreeSet<u64>, ProposeError> {
+        self.raft.caught_up().await
+    }
+
+    async fn change_members(&self, change: MemberChange) -> Result<Members, ProposeError> {
+        self.raft.change_members(change).await
+    }
+
+    fn transfer_leadership(&self, to: u64) {
+        self.raft.transfer_leadership(to);
+    }
+
+    fn is_responsive(&self) -> bool {
+        self.raft.is_responsive()
+    }
+
+    fn unreachable_managers(&self) -> BTreeSet<u64> {
+        alerts::unreachable_managers(&self.raft)
+    }
+
+    fn liveness(&self) -> &Mutex<Liveness> {
+        self.dispatcher.heartbeats()
+    }
+
+    async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {
+        Ok(alerts::webhook::send(&self.raft, notifier, batch).await?)
+    }
+
+    async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {
+        self.issuer.obtain(attempt).await
+    }
 }

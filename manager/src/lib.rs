@@ -18,6 +18,7 @@ mod leader;
 mod leader_proxy;
 mod linearizable_read;
 mod logs;
+pub mod loops;
 mod manager;
 mod membership;
 mod peers;

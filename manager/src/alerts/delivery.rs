@@ -1,78 +1,103 @@
-//! Empties the notifiers' queues. Each notifier has its own task, so a dead endpoint delays no
-//! other.
+//! Empties the notifiers' queues. Each message is a job, so a dead endpoint delays no other.
 
-use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use shoal_core::alert::outbox::{self, Batch};
-use shoal_core::store::{Notifier, Store};
+use shoal_core::store::{Changes, Notifier, Object, Store};
 use shoal_proto::NotifierId;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
-use super::webhook::{self, WebhookError};
-use crate::raft::{ProposeError, Raft};
-use crate::transaction;
+use crate::loops::{Environment, Jobs, Loop, NotifyError, Now, Step};
+use crate::raft::Commit;
 
 /// How long a notification waits for others to share its message.
 const GROUP_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum delay between attempts. The delay doubles after each failure.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Starts a task for each notifier. Returns when Raft stops.
-pub(super) async fn run(raft: Raft) {
-    let ids = |store: &Store| store.notifiers().map(|notifier| notifier.id).collect();
-    let (mut tasks, mut started) = (JoinSet::new(), BTreeSet::new());
-    loop {
-        let current: BTreeSet<NotifierId> = ids(&raft.store());
-        for id in current.difference(&started) {
-            tasks.spawn(deliver(raft.clone(), *id));
+pub(crate) struct DeliveryLoop {
+    env: Arc<dyn Environment>,
+    /// The notifiers that have queued notifications or a message in flight.
+    queues: BTreeMap<NotifierId, Queue>,
+    messages: Jobs<(NotifierId, Batch, Result<(), NotifyError>)>,
+}
+
+struct Queue {
+    delay: Duration,
+    /// Uptime of the next attempt, or `None` until the result of the current one is recorded.
+    send_at: Option<Duration>,
+}
+
+impl DeliveryLoop {
+    pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
+        Self { env: Arc::clone(env), queues: BTreeMap::new(), messages: Jobs::new() }
+    }
+
+    /// Stores the results of deliveries, except those that repeat the previous failure.
+    fn record(&self, store: &Store, now: &Now<'_>) -> Step {
+        let mut changes = Changes::default();
+        for (id, batch, result) in &self.messages.finished {
+            let Some(old) = store.notifier(*id) else { continue };
+            let mut new = Notifier::clone(old);
+            match result {
+                Ok(()) => outbox::acknowledge(&mut new.outbox, batch, now.context.now),
+                Err(error) => new.outbox.error = error.to_string(),
+            }
+            if new != **old {
+                changes.update(&now.context, new);
+            }
         }
-        started = current;
-        while tasks.try_join_next().is_some() {}
-        if !raft.store_until(|store| ids(store) != started).await {
-            return;
-        }
+        Step::new(changes, Some(now.uptime))
     }
 }
 
-/// Delivers a notifier's queue until the notifier is removed.
-async fn deliver(raft: Raft, id: NotifierId) {
-    let has_work = |store: &Store| {
-        store.notifier(id).is_none_or(|notifier| !notifier.outbox.pending.is_empty())
-    };
-    let mut delay = GROUP_INTERVAL;
-    while raft.store_until(has_work).await {
-        sleep(delay).await;
-        let Some(notifier) = raft.store().notifier(id).cloned() else { return };
-        let Some(batch) = outbox::due(&notifier.outbox, SystemTime::now()) else { continue };
-        let result = webhook::send(&raft, &notifier, &batch).await;
-        delay = if result.is_ok() { GROUP_INTERVAL } else { MAX_RETRY_INTERVAL.min(delay * 2) };
-        // Without the record, the next round would send the same message again.
-        while record(&raft, id, &batch, &result).await.is_err() {
-            sleep(GROUP_INTERVAL).await;
+impl Loop for DeliveryLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        if !self.messages.finished.is_empty() {
+            return self.record(store, now);
+        }
+        let has_work = |notifier: &Notifier| !notifier.outbox.pending.is_empty();
+        self.queues.retain(|id, queue| {
+            queue.send_at.is_none() || store.notifier(*id).is_some_and(|one| has_work(one))
+        });
+        for notifier in store.notifiers().filter(|one| has_work(one)) {
+            let new = Queue { delay: GROUP_INTERVAL, send_at: Some(now.uptime + GROUP_INTERVAL) };
+            let queue = self.queues.entry(notifier.id).or_insert(new);
+            if queue.send_at.take_if(|at| *at <= now.uptime).is_none() {
+                continue;
+            }
+            let Some(batch) = outbox::due(&notifier.outbox, now.context.now) else {
+                queue.send_at = Some(now.uptime + queue.delay);
+                continue;
+            };
+            let (env, notifier) = (Arc::clone(&self.env), Arc::clone(notifier));
+            self.messages.start(async move {
+                let result = env.notify(&notifier, &batch).await;
+                (notifier.id, batch, result)
+            });
+        }
+        let next = self.queues.values().filter_map(|queue| queue.send_at).min();
+        next.map(Step::sleep_until).unwrap_or_default()
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        commit.touches(|object| matches!(object, Object::Notifier(_)))
+    }
+
+    fn committed(&mut self, _: Option<&Commit>) {
+        for (id, _, result) in self.messages.finished.drain(..) {
+            let Some(queue) = self.queues.get_mut(&id) else { continue };
+            queue.delay = match result {
+                Ok(()) => GROUP_INTERVAL,
+                Err(_) => MAX_RETRY_INTERVAL.min(queue.delay * 2),
+            };
+            queue.send_at = Some(self.env.uptime() + queue.delay);
         }
     }
-}
 
-/// Stores the result of a delivery, unless it repeats the previous failure.
-async fn record(
-    raft: &Raft,
-    id: NotifierId,
-    batch: &Batch,
-    result: &Result<(), WebhookError>,
-) -> Result<(), ProposeError> {
-    let committed = transaction::commit(raft, raft.store(), |store, context, changes| {
-        let Some(old) = store.notifier(id) else { return Ok(()) };
-        let mut new = Notifier::clone(old);
-        match result {
-            Ok(()) => outbox::acknowledge(&mut new.outbox, batch, context.now),
-            Err(error) => new.outbox.error = error.to_string(),
-        }
-        if new != **old {
-            changes.update(context, new);
-        }
-        Ok(())
-    });
-    committed.await.map(drop)
+    fn poll_jobs(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.messages.poll(context)
+    }
 }

@@ -1,0 +1,152 @@
+//! The loops that run on the leader: their common shape, and the list of them.
+//!
+//! A loop decides synchronously, from a store to changes and a wake-up time. `driver` wakes it,
+//! commits the changes and retries. A loop reaches clocks, randomness, Raft and the network only
+//! through the [`Environment`], so that the simulation runs the same list deterministically.
+
+mod control;
+mod driver;
+mod jobs;
+mod liveness;
+mod trace;
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use shoal_core::alert::outbox::Batch;
+use shoal_core::clock_random::Context;
+use shoal_core::dispatch::liveness::Liveness;
+use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
+use shoal_core::store::{Change, Changes, Notifier, Store};
+
+use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
+use crate::{alerts, ca_rotation, certificates, encryption, membership};
+pub(crate) use jobs::Jobs;
+
+/// Creates the leader's loops. Each future runs one loop, and returns when leadership is lost.
+///
+/// Every ready node gets a full heartbeat timeout, plus `extra_grace`, to connect to this leader.
+#[must_use]
+pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'static, ()>> {
+    let run = |name, body: Box<dyn Loop>| -> BoxFuture<'static, ()> {
+        Box::pin(driver::run(name, body, Arc::clone(env)))
+    };
+    vec![
+        run("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
+        run("control", Box::new(control::ControlLoop::new())),
+        run("membership", Box::new(membership::MembershipLoop::new(env))),
+        run("alerts", Box::new(alerts::AlertLoop::new(env))),
+        run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
+        run("certificates", Box::new(certificates::CertificateLoop::new(env))),
+        run("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
+        run("encryption", Box::<encryption::EncryptionLoop>::default()),
+    ]
+}
+
+/// The reason why a notification was not delivered. It must not contain the notifier's URL.
+pub type NotifyError = Box<dyn Error + Send + Sync>;
+
+/// All I/O of the leader's loops. The manager and the simulation each implement it.
+#[tonic::async_trait]
+pub trait Environment: Send + Sync {
+    /// Returns the wall-clock time.
+    fn now(&self) -> SystemTime;
+    /// Returns the monotonic time, on the same clock as the heartbeats in [`Self::liveness`].
+    fn uptime(&self) -> Duration;
+    /// Waits until [`Self::uptime`] has reached `uptime`.
+    async fn sleep_until(&self, uptime: Duration);
+    /// Returns 128 random bits.
+    fn random(&self) -> u128;
+
+    /// Returns the state of the local Raft member.
+    fn raft(&self) -> &PublishedState;
+    /// Commits `changes` atomically.
+    async fn propose(&self, changes: Vec<Change>) -> Result<Commit, ProposeError>;
+    /// Returns the members that have replicated all or nearly all of the log.
+    async fn caught_up(&self) -> Result<BTreeSet<u64>, ProposeError>;
+    /// Changes the Raft membership and waits until the change is applied.
+    async fn change_members(&self, change: MemberChange) -> Result<Members, ProposeError>;
+    /// Starts transferring leadership to a voter.
+    fn transfer_leadership(&self, to: u64);
+    /// Returns `false` while the local Raft member is stalled on its disk.
+    fn is_responsive(&self) -> bool;
+    /// Returns the Raft IDs of the voters to which this manager has no connection.
+    fn unreachable_managers(&self) -> BTreeSet<u64>;
+
+    /// Returns the heartbeats that the agent sessions record.
+    fn liveness(&self) -> &Mutex<Liveness>;
+    /// Sends `batch` to a notifier as one message.
+    async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError>;
+    /// Obtains and verifies a certificate for the HTTP ingress.
+    async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure>;
+}
+
+/// A loop of the leader. It steps once at the start, and then after a commit that concerns it, at
+/// its wake-up time, and when one of its jobs has finished. No method may block.
+pub(crate) trait Loop: Send {
+    /// Decides what to change. `store` is that of the last observed commit. The driver then calls
+    /// [`Self::committed`] or [`Self::rejected`], before it observes a commit or polls the jobs.
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step;
+
+    /// Returns whether a commit requires a step. It sees every commit, so it must be cheap.
+    fn observe(&mut self, _commit: &Commit) -> bool {
+        false
+    }
+
+    /// Rebuilds what the loop derives from commits, at the start and after it has missed some.
+    fn resync(&mut self, _store: &Store) {}
+
+    /// Completes a successful step. `commit` is `None` if the step had no changes.
+    fn committed(&mut self, _commit: Option<&Commit>) {}
+
+    /// Handles changes that were decided on `store` and did not commit. Returns those to propose
+    /// again at once. The driver repeats the step in any case.
+    fn rejected(&mut self, _store: &Store, _changes: Vec<Change>, _: &ProposeError) -> Vec<Change> {
+        Vec::new()
+    }
+
+    /// Advances the loop's [`Jobs`]. Returns `Ready` when one has finished.
+    fn poll_jobs(&mut self, _context: &mut task::Context<'_>) -> Poll<()> {
+        Poll::Pending
+    }
+}
+
+/// The clocks and the random source for one step.
+pub(crate) struct Now<'a> {
+    pub(crate) context: Context<'a>,
+    /// See [`Environment::uptime`].
+    pub(crate) uptime: Duration,
+}
+
+impl Now<'_> {
+    /// Converts a wall-clock deadline to an uptime. The result is at most `max_sleep` away, because
+    /// the wall clock may be adjusted.
+    pub(crate) fn uptime_at(&self, deadline: SystemTime, max_sleep: Duration) -> Duration {
+        self.uptime + deadline.duration_since(self.context.now).unwrap_or_default().min(max_sleep)
+    }
+}
+
+/// The result of a step.
+#[derive(Default)]
+pub(crate) struct Step {
+    /// Changes to commit atomically.
+    changes: Vec<Change>,
+    /// Uptime at which to step again. Without it, the loop has no timer.
+    wake_at: Option<Duration>,
+}
+
+impl Step {
+    pub(crate) fn new(changes: Changes, wake_at: Option<Duration>) -> Self {
+        Self { changes: changes.into_vec(), wake_at }
+    }
+
+    /// Returns a step that changes nothing and sets the timer.
+    pub(crate) fn sleep_until(uptime: Duration) -> Self {
+        Self { changes: Vec::new(), wake_at: Some(uptime) }
+    }
+}

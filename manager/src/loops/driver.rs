@@ -1,0 +1,151 @@
+//! Runs one loop: wakes it, commits its changes and retries after a failure.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_core::clock_random::Context;
+use shoal_core::store::{Change, Store};
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tracing::Instrument;
+
+use super::{Environment, Loop, Now, trace};
+use crate::raft::{Commit, Leadership, ProposeError};
+
+/// Retry delay after a storage error, and the maximum for other failures.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Increase of the retry delay with each consecutive failure.
+const RETRY_DELAY_STEP: Duration = Duration::from_millis(10);
+/// Retry delay while a leadership transfer, which may still fail, blocks proposals.
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Leadership was lost, or Raft has stopped.
+struct Deposed;
+
+struct Driver<'a> {
+    body: Box<dyn Loop>,
+    env: &'a dyn Environment,
+    /// The store of the last commit that `body` has observed.
+    store: Store,
+    commits: Receiver<Box<Commit>>,
+    /// Number of consecutive proposals that have failed.
+    failures: u32,
+}
+
+/// Runs `body` until leadership is lost.
+pub(super) async fn run(name: &'static str, mut body: Box<dyn Loop>, env: Arc<dyn Environment>) {
+    let (store, commits) = env.raft().subscribe();
+    body.resync(&store);
+    let mut driver = Driver { body, env: &*env, store, commits, failures: 0 };
+    while let Ok(wake_at) = driver.step().instrument(tracing::debug_span!("step", %name)).await {
+        if driver.wait(wake_at).await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Driver<'_> {
+    /// Runs a step and commits its changes. Returns the uptime at which to step again.
+    async fn step(&mut self) -> Result<Option<Duration>, Deposed> {
+        let env = self.env;
+        let step = {
+            let context = Context { now: env.now(), random: &mut || env.random() };
+            self.body.step(&self.store, &mut Now { context, uptime: env.uptime() })
+        };
+        if step.changes.is_empty() {
+            self.failures = 0;
+            self.body.committed(None);
+            return Ok(step.wake_at);
+        }
+        Ok(self.commit(step.changes).await?.or(step.wake_at))
+    }
+
+    /// Proposes `changes`. Returns the uptime at which to retry if any of them did not commit.
+    async fn commit(&mut self, mut changes: Vec<Change>) -> Result<Option<Duration>, Deposed> {
+        let mut retry_at = None;
+        while !changes.is_empty() {
+            match self.env.propose(changes.clone()).await {
+                Ok(commit) => {
+                    self.failures = 0;
+                    trace::log(&self.store, &commit);
+                    self.body.committed(Some(&commit));
+                    break;
+                }
+                Err(error) => {
+                    retry_at = Some(self.env.uptime() + self.retry_delay(&error)?);
+                    self.failures = self.failures.saturating_add(1);
+                    tracing::debug!(%error, "cannot commit the step; retrying");
+                    changes = self.body.rejected(&self.store, changes, &error);
+                }
+            }
+        }
+        Ok(retry_at)
+    }
+
+    fn retry_delay(&self, error: &ProposeError) -> Result<Duration, Deposed> {
+        match error {
+            ProposeError::Conflict(_) | ProposeError::TooLarge { .. } => {
+                Ok((RETRY_DELAY_STEP * self.failures).min(MAX_RETRY_DELAY))
+            }
+            ProposeError::Storage(_) | ProposeError::Members(_) => Ok(MAX_RETRY_DELAY),
+            ProposeError::NotLeader { .. } => match self.env.raft().leadership() {
+                Leadership::Leader { .. } => Ok(TRANSFER_RETRY_DELAY),
+                Leadership::Follower { .. } => Err(Deposed),
+            },
+            ProposeError::LeaderChanged | ProposeError::Stopped => Err(Deposed),
+        }
+    }
+
+    /// Observes commits until the next step is due. That step covers all commits so far.
+    async fn wait(&mut self, wake_at: Option<Duration>) -> Result<(), Deposed> {
+        let env = self.env;
+        let mut timer = match wake_at {
+            Some(uptime) => env.sleep_until(uptime),
+            None => Box::pin(pending()),
+        };
+        let mut is_due = false;
+        while !is_due {
+            is_due = tokio::select! {
+                // The default order is random, which the simulation could not reproduce.
+                biased;
+                () = poll_fn(|context| self.body.poll_jobs(context)) => true,
+                () = &mut timer => true,
+                received = self.commits.recv() => match received {
+                    Ok(commit) => self.observe(*commit),
+                    Err(RecvError::Lagged(_)) => {
+                        self.resubscribe();
+                        true
+                    }
+                    Err(RecvError::Closed) => return Err(Deposed),
+                },
+            };
+        }
+        loop {
+            match self.commits.try_recv() {
+                Ok(commit) => _ = self.observe(*commit),
+                Err(TryRecvError::Lagged(_)) => self.resubscribe(),
+                Err(TryRecvError::Empty) => return Ok(()),
+                Err(TryRecvError::Closed) => return Err(Deposed),
+            }
+        }
+    }
+
+    /// Advances the store together with the loop. Returns whether the commit requires a step.
+    fn observe(&mut self, commit: Commit) -> bool {
+        if commit.from_snapshot {
+            self.body.resync(&commit.store);
+        } else if commit.index <= self.store.version() {
+            // The initial store already includes this commit.
+            return false;
+        }
+        let is_due = commit.from_snapshot || self.body.observe(&commit);
+        self.store = commit.store;
+        is_due
+    }
+
+    fn resubscribe(&mut self) {
+        (self.store, self.commits) = self.env.raft().subscribe();
+        self.body.resync(&self.store);
+    }
+}

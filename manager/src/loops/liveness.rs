@@ -1,0 +1,73 @@
+//! Marks nodes down when their heartbeats time out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_core::node;
+use shoal_core::settings::Settings;
+use shoal_core::store::{Change, Changes, Store};
+use shoal_proto::NodeId;
+use shoal_proto::v1::NodeState;
+
+use super::{Environment, Loop, Now, Step};
+use crate::raft::ProposeError;
+
+/// Interval between heartbeat timeout checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A node's failure is logged under the same target as its sessions.
+const LOG_TARGET: &str = "shoal_manager::dispatcher";
+
+pub(super) struct LivenessLoop {
+    env: Arc<dyn Environment>,
+    /// Whether nodes timed out in the last step.
+    has_timeouts: bool,
+}
+
+impl LivenessLoop {
+    /// Ends all sessions of earlier terms, and restarts the timeouts after `extra_grace`.
+    pub(super) fn new(env: &Arc<dyn Environment>, extra_grace: Duration) -> Self {
+        env.liveness().lock().reset(ready_nodes(&env.raft().store()), env.uptime() + extra_grace);
+        Self { env: Arc::clone(env), has_timeouts: false }
+    }
+}
+
+fn ready_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
+    store.nodes().filter(|node| node.status.state() == NodeState::Ready).map(|node| node.id)
+}
+
+impl Loop for LivenessLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let (liveness, context) = (self.env.liveness(), &now.context);
+        let settings = Settings::from_store(store);
+        let timeout = |id| node::heartbeat_timeout(store, &settings, id);
+        liveness.lock().track(ready_nodes(store), now.uptime);
+        let nodes = liveness.lock().take_timed_out(timeout, now.uptime, self.env.is_responsive());
+        self.has_timeouts = !nodes.is_empty();
+        if self.has_timeouts {
+            tracing::warn!(target: LOG_TARGET, ?nodes, "nodes are down");
+        }
+        // These nodes reconnected while they were being marked down.
+        let down = store.nodes().filter(|node| node.status.state() == NodeState::Down);
+        let back = down.map(|node| node.id).filter(|id| liveness.lock().is_accepted(*id));
+        let back: Vec<NodeId> = back.collect();
+        // A status is written without a version check, so it must not predate a registration that
+        // has committed during this step.
+        let (latest, mut changes) = (self.env.raft().store(), Changes::default());
+        let known = nodes.iter().filter_map(|id| latest.node(*id));
+        for old in known.filter(|node| node.status.state() == NodeState::Ready) {
+            node::record_changes(old, node::marked_down(old, context.now), context, &mut changes);
+        }
+        let known = back.iter().filter_map(|id| latest.node(*id));
+        for old in known.filter(|node| node.status.state() == NodeState::Down) {
+            node::record_changes(old, node::marked_ready(old, context.now), context, &mut changes);
+        }
+        Step::new(changes, Some(now.uptime + CHECK_INTERVAL))
+    }
+
+    fn rejected(&mut self, _: &Store, _: Vec<Change>, error: &ProposeError) -> Vec<Change> {
+        let state = if self.has_timeouts { "down" } else { "ready" };
+        let error = error.to_string();
+        tracing::warn!(target: LOG_TARGET, error, "cannot mark nodes as {state}");
+        Vec::new()
+    }
+}
