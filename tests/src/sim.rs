@@ -1,5 +1,5 @@
 //! Deterministic simulation of the control plane in one process, with a virtual clock and network.
-//! It runs the real store, Raft with its on-disk log, control loops, scheduler and session logic
+//! It runs the real store, Raft with its on-disk log, leader loops, scheduler and session logic
 //! against simulated agents. A seed determines every event, so failures are reproducible.
 //!
 //! Messages are delayed, dropped, duplicated and reordered. Hosts are partitioned, crash during
@@ -9,6 +9,8 @@
 mod agent;
 mod agent_catalog;
 mod client;
+mod environment;
+pub mod features;
 mod invariants;
 mod leader;
 mod malicious_nodes;
@@ -205,6 +207,14 @@ struct Sim {
 /// Runs the simulation for one seed. Panics if an invariant is violated.
 pub fn run(seed: u64) {
     Sim::new(seed).run();
+}
+
+/// Runs the simulation like [`run`], and returns a hash of the events of each log entry.
+#[must_use]
+pub fn history(seed: u64) -> BTreeMap<u64, u64> {
+    let mut sim = Sim::new(seed);
+    sim.run();
+    sim.checks.entries
 }
 
 impl Sim {
@@ -509,11 +519,18 @@ impl Sim {
     /// also asserts that no acknowledged write was lost.
     fn has_converged(&self) -> bool {
         let Some(store) = invariants::common_store(&self.managers) else { return false };
-        if invariants::unconverged_reason(&store, &self.agents).is_some() {
+        if self.unconverged_reason(&store).is_some() {
             return false;
         }
         self.client.check_acknowledged(&store);
         true
+    }
+
+    fn unconverged_reason(&self, store: &Store) -> Option<String> {
+        let leader = self.managers.values().find(|manager| manager.is_leader());
+        let now = self.world.clock(leader.map_or(0, |leader| leader.host));
+        let unfinished = features::unfinished(store, now).map(str::to_owned);
+        unfinished.or_else(|| invariants::unconverged_reason(store, &self.agents))
     }
 
     fn describe(&self) -> String {
@@ -522,7 +539,7 @@ impl Sim {
         let all: Vec<String> = managers.chain(agents).collect();
         let reason = match invariants::common_store(&self.managers) {
             None => "the managers don't agree".to_owned(),
-            Some(store) => invariants::unconverged_reason(&store, &self.agents).unwrap_or_default(),
+            Some(store) => self.unconverged_reason(&store).unwrap_or_default(),
         };
         format!("{reason}\n{}", all.join("\n"))
     }

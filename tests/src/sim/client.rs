@@ -20,7 +20,7 @@ use shoal_proto::v1::{
 };
 
 use super::manager::{Manager, joined_node};
-use super::{HostId, Rng, World, node_id, shared_resources};
+use super::{HostId, Rng, World, features, node_id, shared_resources};
 
 #[derive(Default)]
 pub(super) struct Client {
@@ -93,7 +93,11 @@ impl Client {
         }
         let names: Vec<String> = store.stacks().map(|stack| stack.spec.name.clone()).collect();
         let any = |choice: &mut Rng| names[choice.below(names.len() as u64) as usize].clone();
-        match choice.below(36) {
+        match choice.below(40) {
+            36..=39 => {
+                features::start(choice.below(features::COUNT), store, context, &mut changes)?;
+                Some((Operation::Other, changes.into_vec()))
+            }
             30..=35 => {
                 shared_resources::change(store, context, choice, &mut changes)?;
                 Some((Operation::Other, changes.into_vec()))

@@ -30,7 +30,7 @@ pub(super) struct Checks {
     /// Leader of each term.
     leaders: BTreeMap<u64, HostId>,
     /// Hash of each log entry's events, from the first manager that applied it.
-    entries: BTreeMap<u64, u64>,
+    pub(super) entries: BTreeMap<u64, u64>,
     /// Index of the latest checked entry.
     newest: u64,
     /// Whether commit checks are disabled.

@@ -1,5 +1,5 @@
-//! A simulated manager: the real Raft member, driven by a sequential version of the leader,
-//! dispatcher and membership tasks in `shoal_manager`.
+//! A simulated manager: the real Raft member, the real leader loops, and a sequential version of
+//! the dispatcher in `shoal_manager`.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -130,7 +130,6 @@ impl Manager {
             commits,
             outbox,
             waiting: Vec::new(),
-            changing: None,
             lead: None,
         });
     }
@@ -159,23 +158,18 @@ impl Manager {
     }
 
     pub(super) fn tick(&mut self, world: &mut World) {
-        let now = world.now;
         let Some(running) = &mut self.running else { return };
         running.member.call(Member::tick);
-        let store = running.published.store();
         if let Some(lead) = &mut running.lead {
-            let ready = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
-            lead.liveness.track(ready.map(|node| node.id), now);
-            let (liveness, sessions) = (&lead.liveness, &world.sessions);
+            lead.loops.observe_network(self.host, world);
+            let (liveness, sessions) = (lead.loops.liveness(), &world.sessions);
             lead.sessions.retain(|id, agent_session| {
                 liveness.is_current(agent_session.node, agent_session.turn)
                     && sessions.contains_key(id)
             });
             let sessions = &lead.sessions;
             lead.feed.retain(|id| sessions.contains_key(&id));
-            let clock = world.clock(self.host);
             lead.is_due = true;
-            lead.is_dirty |= lead.wake_at.is_some_and(|at| at <= clock);
         }
     }
 
@@ -233,7 +227,7 @@ impl Manager {
                 if store.node(node).is_none() || valid.is_err() {
                     return;
                 }
-                let generation = lead.liveness.begin(node, now);
+                let generation = lead.loops.liveness().begin(node, now);
                 lead.reports.begin_session(node);
                 let agent_session = AgentSession { node, turn: generation, hello: Some(hello) };
                 lead.sessions.insert(session, agent_session);
@@ -242,7 +236,11 @@ impl Manager {
             Some(agent_message::Message::Heartbeat(beat)) => {
                 let Some(agent_session) = lead.sessions.get(&session) else { return };
                 if lead.feed.has_session(session)
-                    && lead.liveness.record_heartbeat(agent_session.node, agent_session.turn, now)
+                    && lead.loops.liveness().record_heartbeat(
+                        agent_session.node,
+                        agent_session.turn,
+                        now,
+                    )
                 {
                     let number = beat.number;
                     let message = Some(Message::HeartbeatAck(HeartbeatAck { number }));
@@ -256,7 +254,11 @@ impl Manager {
             }
             Some(agent_message::Message::Status(update)) => {
                 let Some(agent_session) = lead.sessions.get(&session) else { return };
-                if !lead.liveness.record_heartbeat(agent_session.node, agent_session.turn, now) {
+                if !lead.loops.liveness().record_heartbeat(
+                    agent_session.node,
+                    agent_session.turn,
+                    now,
+                ) {
                     return;
                 }
                 let clock = world.clock(self.host);

@@ -117,7 +117,7 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     cost
 }
 
-fn stack(number: u64) -> StackSpec {
+pub(super) fn stack(number: u64, services: u64, replicas: u64) -> StackSpec {
     let name = format!("s{number}");
     let network = NetworkSpec {
         name: format!("{name}_net"),
@@ -128,7 +128,7 @@ fn stack(number: u64) -> StackSpec {
         NetworkAttachmentSpec { network_id: "net".to_owned(), ..NetworkAttachmentSpec::default() };
     let service = |index: u64| {
         let container = ContainerSpec { image: "app:1".to_owned(), ..ContainerSpec::default() };
-        let replicated = ReplicatedMode { replicas: REPLICAS };
+        let replicated = ReplicatedMode { replicas };
         let port = 10_000 + number * SERVICES + index;
         let spec = ServiceSpec {
             name: format!("{name}_web{index}"),
@@ -148,7 +148,7 @@ fn stack(number: u64) -> StackSpec {
         StackService { name: format!("web{index}"), spec: Some(spec) }
     };
     StackSpec {
-        services: (0..SERVICES).map(service).collect(),
+        services: (0..services).map(service).collect(),
         networks: vec![StackNetwork {
             key: "net".to_owned(),
             spec: Some(network),
@@ -185,7 +185,7 @@ impl Sim {
 
     /// Deploys the numbered stacks and runs until `tasks` tasks are running in total.
     fn start(&mut self, stacks: std::ops::Range<u64>, tasks: u64) {
-        stacks.for_each(|number| self.deploy(&stack(number)));
+        stacks.for_each(|number| self.deploy(&stack(number, SERVICES, REPLICAS)));
         self.run_until(Duration::from_secs(3600), |sim| sim.running_tasks() as u64 == tasks);
     }
 
