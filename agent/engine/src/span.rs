@@ -3,7 +3,7 @@
 
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::ContainerSpec;
-use tokio::task::JoinHandle;
+use shoal_spawn::Blocking;
 use tracing::Span;
 
 /// Creates the span. For a standalone container, `service` is its name and `task` its ID.
@@ -15,7 +15,7 @@ pub(crate) fn task(spec: Option<&ContainerSpec>, service: &str, task: &str) -> S
 /// Runs `work` on a blocking thread, in the current span.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+) -> Blocking<T> {
     let span = Span::current();
     shoal_spawn::blocking(move || {
         let _entered = span.enter();
