@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::syntax_tree::weight_of;
 
@@ -26,14 +26,14 @@ impl Environment {
     /// Returns a variable and records its use.
     pub(crate) fn get(&self, name: &str) -> Option<&String> {
         let value = self.peek(name)?;
-        self.record().insert(name.to_owned(), true);
+        self.used.lock().insert(name.to_owned(), true);
         Some(value)
     }
 
     /// Returns a variable, and records only that it must be set.
     pub(crate) fn get_build_secret(&self, name: &str) -> Option<&String> {
         let value = self.peek(name)?;
-        self.record().entry(name.to_owned()).or_insert(false);
+        self.used.lock().entry(name.to_owned()).or_insert(false);
         Some(value)
     }
 
@@ -55,14 +55,10 @@ impl Environment {
 
     /// Returns the variables that were used. Build secrets have empty values.
     pub(crate) fn used(&self) -> Variables {
-        let record = self.record();
+        let record = self.used.lock();
         let used = self.values.iter().filter_map(|(name, value)| {
             Some((name.clone(), if *record.get(name)? { value.clone() } else { String::new() }))
         });
         used.collect()
-    }
-
-    fn record(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.used.lock()
     }
 }

@@ -115,10 +115,6 @@ impl Dispatcher {
         &self.shared.liveness
     }
 
-    fn liveness(&self) -> MutexGuard<'_, Liveness> {
-        self.shared.liveness.lock()
-    }
-
     fn image_locations(&self) -> MutexGuard<'_, ImageLocations> {
         self.shared.image_locations.lock()
     }
@@ -163,11 +159,11 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let cost = hello_cost(&hello, &store, identity.node);
         drop(store);
         self.shared.sessions.admit(identity.node, cost).await?;
-        let generation = self.liveness().begin(identity.node, self.now());
+        let generation = self.shared.liveness.lock().begin(identity.node, self.now());
         self.shared.reports.update(|reports| reports.begin_session(identity.node));
         let address = hello.advertise_address.clone();
         self.register(identity.node, hello).await?;
-        self.liveness().mark_accepted(identity.node, generation);
+        self.shared.liveness.lock().mark_accepted(identity.node, generation);
         tracing::info!(node.id = %identity.node, "session");
         let dispatcher = self.clone();
         Ok(Response::new(session::serve(dispatcher, identity.node, generation, &address, inbound)))
@@ -366,13 +362,13 @@ impl Dispatcher {
     }
 
     fn is_current(&self, node: NodeId, generation: SessionGeneration) -> bool {
-        self.liveness().is_current(node, generation)
+        self.shared.liveness.lock().is_current(node, generation)
     }
 
     /// Records activity from a node. Returns `false` if its session is no longer current.
     fn record_heartbeat(&self, node: NodeId, generation: SessionGeneration) -> bool {
         let now = self.now();
-        self.liveness().record_heartbeat(node, generation, now)
+        self.shared.liveness.lock().record_heartbeat(node, generation, now)
     }
 
     /// Stores the node's reported description and marks it ready.

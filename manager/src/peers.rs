@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_core::dispatch::status_validation;
 use shoal_proto::NodeId;
 use shoal_rpc::dial::{Dialer, root_cause};
@@ -109,7 +109,7 @@ impl Peers {
         if is_other || status_validation::check_name("the address", address).is_err() {
             return tracing::warn!(node.id = %caller, raft.peer = raft_id, "ignoring an invalid or spoofed manager address");
         }
-        let mut callers = lock(&self.shared.callers);
+        let mut callers = self.shared.callers.lock();
         if callers.len() >= MAX_CALLERS {
             callers.retain(|id, _| {
                 store.nodes().any(|node| node.raft_id.is_some_and(|known| known.get() == *id))
@@ -120,7 +120,7 @@ impl Peers {
 
     /// Returns a manager's last self-reported address, or else the address in its node status.
     pub(crate) fn address(&self, raft_id: u64) -> Option<String> {
-        if let Some(address) = lock(&self.shared.callers).get(&raft_id) {
+        if let Some(address) = self.shared.callers.lock().get(&raft_id) {
             return Some(address.clone());
         }
         let store = self.raft()?.store();
@@ -142,7 +142,7 @@ impl Peers {
         let channel = self.connect_to(&address).await.inspect_err(|_| {
             // The manager may have moved, so fall back to the address in the store.
             // Keep a newer address that the manager reported during this attempt.
-            lock(&self.shared.callers).retain(|id, known| *id != raft_id || *known != address);
+            self.shared.callers.lock().retain(|id, known| *id != raft_id || *known != address);
         })?;
         Ok((address, channel))
     }
@@ -171,20 +171,16 @@ impl Peers {
 
     /// Returns a pooled connection to `address`, connecting if necessary.
     pub(crate) async fn pooled(&self, address: &str) -> Result<Channel, PeerError> {
-        if let Some(channel) = lock(&self.shared.channels).get(address) {
+        if let Some(channel) = self.shared.channels.lock().get(address) {
             return Ok(channel.clone());
         }
         let channel = self.connect_to(address).await?;
-        lock(&self.shared.channels).insert(address.to_owned(), channel.clone());
+        self.shared.channels.lock().insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
 
     /// Evicts a failed connection from the pool.
     pub(crate) fn evict(&self, address: &str) {
-        lock(&self.shared.channels).remove(address);
+        self.shared.channels.lock().remove(address);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

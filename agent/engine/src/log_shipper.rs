@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_proto::spec::log::REMOTE_DRIVERS;
 use shoal_proto::v1::NodeWarnings;
 use tokio::sync::watch;
@@ -119,7 +119,7 @@ impl LogShipper {
 
     /// Ends the container's task once it has delivered the rest of the log.
     pub(crate) fn container_stopped(&self, id: &str) {
-        let state = self.lock();
+        let state = self.state.lock();
         let assignment = state.assignments.get(id);
         if let Some(sender) = assignment.filter(|sender| sender.borrow().phase == Phase::Running) {
             sender.send_modify(|assignment| assignment.phase = Phase::Stopped);
@@ -129,7 +129,7 @@ impl LogShipper {
     /// Returns a future that completes when the log of a removed container may be deleted, or
     /// `None` if it may be deleted now. The future never completes if the agent stops first.
     pub(crate) fn container_removed(&self, id: &str) -> Option<impl Future<Output = ()> + use<>> {
-        let state = self.lock();
+        let state = self.state.lock();
         let sender = state.assignments.get(id)?;
         let files = fs::read_dir(self.root.join(id)).into_iter().flatten().flatten();
         let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
@@ -143,7 +143,7 @@ impl LogShipper {
 
     /// Returns the counters of each driver that has been used.
     pub fn counters(&self) -> Vec<(&'static str, LogCounters)> {
-        let state = self.lock();
+        let state = self.state.lock();
         let drivers = REMOTE_DRIVERS.into_iter();
         drivers.filter_map(|driver| Some((driver, *state.counters.get(driver)?))).collect()
     }
@@ -155,12 +155,8 @@ impl LogShipper {
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn assign(&self, id: &str, assignment: Assignment) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.counters.entry(assignment.source.driver.clone()).or_default();
         if let Some(sender) = state.assignments.get(id) {
             sender.send_replace(assignment);
@@ -173,19 +169,19 @@ impl LogShipper {
 
     /// Unregisters a task and returns true, unless its assignment has changed since it last looked.
     fn finish(&self, id: &str, assignment: &watch::Receiver<Assignment>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         !assignment.has_changed().unwrap_or(false) && state.assignments.remove(id).is_some()
     }
 
     fn count(&self, driver: &str, update: impl FnOnce(&mut LogCounters)) {
-        if let Some(counters) = self.lock().counters.get_mut(driver) {
+        if let Some(counters) = self.state.lock().counters.get_mut(driver) {
             update(counters);
         }
     }
 
     /// Records or clears a container's delivery error, and reports one of them to the managers.
     fn set_error(&self, id: &str, error: Option<String>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match error {
             // Keep the first error, because each change of the report is a Raft write.
             Some(error) => _ = state.errors.entry(id.to_owned()).or_insert(error),

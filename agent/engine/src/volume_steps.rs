@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_proto::NodeId;
 use shoal_proto::v1::VolumeStep;
 use shoal_rpc::limit::quota::Quota;
@@ -65,13 +65,9 @@ impl VolumeSteps {
         self.standalone.node()
     }
 
-    fn states(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OperationState>>> {
-        self.states.lock()
-    }
-
     fn job(&self, step: VolumeStep) -> Job {
         let operation = step.operation.clone().unwrap_or_default();
-        let state = Arc::clone(self.states().entry(operation.id.clone()).or_default());
+        let state = Arc::clone(self.states.lock().entry(operation.id.clone()).or_default());
         Job {
             standalone: self.standalone.clone(),
             tls: Arc::clone(&self.tls),
@@ -96,7 +92,7 @@ impl VolumeSteps {
         let mut running = BTreeMap::new();
         while assigned.changed().await.is_ok() {
             let steps = assigned.borrow_and_update().clone().unwrap_or_default();
-            self.states().retain(|id, _| steps.contains_key(id));
+            self.states.lock().retain(|id, _| steps.contains_key(id));
             let mut previous = std::mem::take(&mut running);
             let jobs = steps.into_values().map(|step| self.job(step));
             for job in jobs.filter(|job| job.operation.acting_node() == Some(&own)) {
@@ -110,7 +106,7 @@ impl VolumeSteps {
 
     /// Returns the number of bytes that the operation has processed on this node.
     pub(crate) fn progress(&self, id: &str) -> u64 {
-        self.states().get(id).map_or(0, |state| state.progress.load(Ordering::Relaxed))
+        self.states.lock().get(id).map_or(0, |state| state.progress.load(Ordering::Relaxed))
     }
 
     /// Waits until the operation is assigned to this node.

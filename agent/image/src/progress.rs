@@ -118,15 +118,11 @@ impl LayerTracker {
     }
 
     pub(crate) fn counter(&self) -> Arc<Counter> {
-        Arc::clone(&self.lock())
+        Arc::clone(&self.counter.lock())
     }
 
     pub(crate) fn follow(&self, counter: Arc<Counter>) {
-        *self.lock() = counter;
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Arc<Counter>> {
-        self.counter.lock()
+        *self.counter.lock() = counter;
     }
 }
 

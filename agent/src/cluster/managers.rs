@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_proto::Feature;
 use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
@@ -61,12 +61,8 @@ impl Managers {
         self.shared.advertise.borrow().clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Addresses> {
-        self.shared.addresses.lock()
-    }
-
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.lock().all(self.own_address())
+        self.shared.addresses.lock().all(self.own_address())
     }
 
     /// Returns the managers to try for certificate renewal. This node comes last, because a removed
@@ -79,11 +75,11 @@ impl Managers {
 
     /// Records whether this node is a manager.
     pub(crate) fn set_is_manager(&self, is_manager: bool) {
-        self.lock().is_manager = is_manager;
+        self.shared.addresses.lock().is_manager = is_manager;
     }
 
     pub(crate) fn set_addresses(&self, addresses: Vec<String>) {
-        self.lock().known = addresses;
+        self.shared.addresses.lock().known = addresses;
     }
 
     /// Switches to a single manager and discards the membership reported by the previous ones.
@@ -136,7 +132,7 @@ impl Managers {
 
     /// Records a membership update. Returns whether the manager addresses changed.
     pub(crate) fn update(&self, membership: &NodeMembership) -> bool {
-        let mut addresses = self.lock();
+        let mut addresses = self.shared.addresses.lock();
         let differ = !membership.managers.is_empty() && addresses.known != membership.managers;
         if differ {
             addresses.known.clone_from(&membership.managers);
@@ -148,7 +144,7 @@ impl Managers {
 
     /// Returns the pending redirect, or else the next manager in round-robin order.
     pub(crate) fn next(&self) -> Option<String> {
-        let mut addresses = self.lock();
+        let mut addresses = self.shared.addresses.lock();
         if let Some(address) = addresses.redirect.take() {
             return Some(address);
         }
@@ -160,6 +156,6 @@ impl Managers {
 
     /// Sets or clears the manager to try next.
     pub(crate) fn redirect(&self, address: Option<String>) {
-        self.lock().redirect = address;
+        self.shared.addresses.lock().redirect = address;
     }
 }

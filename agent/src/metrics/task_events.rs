@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use shoal_core::store::{Event, Object};
 use shoal_manager::raft::Raft;
@@ -28,7 +28,7 @@ impl Default for TaskEvents {
 
 impl TaskEvents {
     pub(super) fn restarts(&self, service: ServiceId) -> u64 {
-        self.lock().get(&service).copied().unwrap_or(0)
+        self.restarts.lock().get(&service).copied().unwrap_or(0)
     }
 
     /// Follows the commits whenever this node is a manager.
@@ -53,7 +53,7 @@ impl TaskEvents {
                 Ok(commit) if raft.is_leader() => {
                     commit.events.iter().for_each(|event| self.observe(event));
                 }
-                Ok(_) => self.lock().clear(),
+                Ok(_) => self.restarts.lock().clear(),
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,
             }
@@ -62,11 +62,11 @@ impl TaskEvents {
 
     fn observe(&self, event: &Event) {
         if let Event::Deleted(Object::Service(service)) = event {
-            self.lock().remove(&service.id);
+            self.restarts.lock().remove(&service.id);
         }
         let Some((old, Some(new))) = event.task() else { return };
         if old.is_none() && new.failures > 0 {
-            *self.lock().entry(new.service).or_default() += 1;
+            *self.restarts.lock().entry(new.service).or_default() += 1;
         }
         if new.node.is_some() && old.is_none_or(|old| old.node.is_none()) {
             // Restart backoff is not the scheduler's delay.
@@ -74,9 +74,5 @@ impl TaskEvents {
             let due = system_time(&new.meta.created_at).max(system_time(&backoff));
             self.scheduling.observe(due.elapsed().unwrap_or_default().as_secs_f64());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, u64>> {
-        self.restarts.lock()
     }
 }

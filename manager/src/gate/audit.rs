@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_core::store::{DENIED_ACTION, api_event};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::audit_client::AuditClient;
@@ -124,16 +124,12 @@ impl AuditLog {
             shoal_spawn::task(self.clone().flush());
             Batch::default()
         };
-        self.lock().get_or_insert_with(start_flushing).add(author, event)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.batch.lock()
+        self.batch.lock().get_or_insert_with(start_flushing).add(author, event)
     }
 
     /// Takes the next batch. If it is empty, the flush task must exit.
     fn take_events(&self) -> Option<Vec<HistoryEntry>> {
-        let mut batch = self.lock();
+        let mut batch = self.batch.lock();
         let taken = batch.take().filter(|batch| !batch.0.is_empty())?;
         *batch = Some(Batch::default());
         Some(taken.into_events())

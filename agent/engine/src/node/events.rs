@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{HistoryAttribute, HistoryEntry, WatchHistoryRequest};
@@ -34,10 +34,6 @@ pub(crate) struct EventLog {
 }
 
 impl EventLog {
-    fn lock(&self) -> MutexGuard<'_, Buffer> {
-        self.buffer.lock()
-    }
-
     /// Records a container event. As in Docker, the labels are included as attributes.
     pub(crate) fn add_container(
         &self,
@@ -63,7 +59,7 @@ impl EventLog {
         let nanos = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let attributes = attributes.into_iter();
         let attributes = attributes.map(|(name, value)| HistoryAttribute { name, value }).collect();
-        let mut buffer = self.lock();
+        let mut buffer = self.buffer.lock();
         // Use the time so that numbers keep increasing across agent restarts, because clients
         // resume from their last number.
         let min_number = *self.newest.borrow() + 1;
@@ -89,7 +85,7 @@ impl EventLog {
     }
 
     fn next_after(&self, number: u64) -> Option<Arc<HistoryEntry>> {
-        let entries = &self.lock().entries;
+        let entries = &self.buffer.lock().entries;
         entries.get(entries.partition_point(|entry| entry.number <= number)).cloned()
     }
 

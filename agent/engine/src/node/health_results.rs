@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_proto::v1::HealthResult;
 
 /// Number of results kept per container, as in Docker.
@@ -22,12 +22,8 @@ pub(crate) struct HealthHistory {
 }
 
 impl HealthResults {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, HealthHistory>> {
-        self.containers.lock()
-    }
-
     pub(crate) fn add(&self, container: &str, result: HealthResult) {
-        let mut containers = self.lock();
+        let mut containers = self.containers.lock();
         let results = containers.entry(container.to_owned()).or_default();
         results.failing = if result.exit_code == 0 { 0 } else { results.failing + 1 };
         results.last.push_back(result);
@@ -36,12 +32,12 @@ impl HealthResults {
     }
 
     pub(crate) fn get(&self, container: &str) -> HealthHistory {
-        self.lock().get(container).cloned().unwrap_or_default()
+        self.containers.lock().get(container).cloned().unwrap_or_default()
     }
 
     /// Discards a container's results when it restarts or is removed.
     pub(crate) fn remove(&self, container: &str) {
-        self.lock().remove(container);
+        self.containers.lock().remove(container);
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_network::Desired;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::net::NODE_SUBNET;
@@ -33,17 +33,13 @@ struct State {
 }
 
 impl IngressDrain {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// Records the routes of local tasks, by task ID.
     pub(crate) fn update<'a>(
         &self,
         tasks: impl Iterator<Item = (&'a str, &'a [HttpRoute])>,
         network: &Desired,
     ) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         for (task, routes) in tasks {
             let mut ports: BTreeMap<u16, Duration> = BTreeMap::new();
             for route in routes {
@@ -64,13 +60,13 @@ impl IngressDrain {
     }
 
     pub(crate) fn remove(&self, task: &str) {
-        self.lock().tasks.remove(task);
+        self.0.lock().tasks.remove(task);
     }
 
     /// Waits until no proxy is connected to the task whose process is `pid`, or until the drain
     /// timeouts have passed.
     pub(crate) async fn wait(&self, task: &str, pid: u32) {
-        let Some(ports) = self.lock().tasks.remove(task) else { return };
+        let Some(ports) = self.0.lock().tasks.remove(task) else { return };
         let start = Instant::now();
         loop {
             let mut tables = String::new();
@@ -81,7 +77,7 @@ impl IngressDrain {
             }
             let is_busy = tables.lines().filter_map(busy_connection).any(|(port, client)| {
                 ports.get(&port).is_some_and(|timeout| start.elapsed() < *timeout)
-                    && (NODE_SUBNET.contains(&client) || self.lock().proxies.contains(&client))
+                    && (NODE_SUBNET.contains(&client) || self.0.lock().proxies.contains(&client))
             });
             if !is_busy {
                 return;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_network::{
     Engine, NetworkError, OVERLAY_PORT, PortHolder, PortMode, PortSpan, Protocol, PublishedPort,
 };
@@ -123,24 +123,20 @@ impl Ports {
         &self.agent
     }
 
-    fn allocations(&self) -> MutexGuard<'_, Allocations> {
-        self.allocations.lock()
-    }
-
     /// Returns the ports allocated to a container.
     pub(crate) fn get(&self, owner: &str) -> Vec<PortSpec> {
-        self.allocations().get(owner).cloned().unwrap_or_default()
+        self.allocations.lock().get(owner).cloned().unwrap_or_default()
     }
 
     /// Records ports that a container already has.
     pub(crate) fn insert(&self, owner: &str, ports: Vec<PortSpec>) {
         if !ports.is_empty() {
-            self.allocations().insert(owner.to_owned(), ports);
+            self.allocations.lock().insert(owner.to_owned(), ports);
         }
     }
 
     pub(crate) fn release(&self, owner: &str) {
-        self.allocations().remove(owner);
+        self.allocations.lock().remove(owner);
     }
 
     /// Allocates and binds a container's ports before it starts. A port without a number gets the
@@ -167,11 +163,11 @@ impl Ports {
         let _guard = self.allocating.lock().await;
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
         let of_containers =
-            UsedPorts::by_others(&self.allocations(), &Assignments::default(), owner);
+            UsedPorts::by_others(&self.allocations.lock(), &Assignments::default(), owner);
         let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
         let mut taken = loop {
             let taken =
-                UsedPorts::by_others(&self.allocations(), &node.statuses.assignments(), owner);
+                UsedPorts::by_others(&self.allocations.lock(), &node.statuses.assignments(), owner);
             let checked = numbered().try_for_each(|one| {
                 let was_its_own = before.iter().any(|own| own.overlaps(one));
                 if was_its_own { &of_containers } else { &taken }.check(one)

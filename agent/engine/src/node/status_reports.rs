@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
@@ -37,13 +37,9 @@ struct State {
 }
 
 impl Reports {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     pub(crate) fn put(&self, task: &str, mut status: TaskStatus) {
         shorten(&mut status);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.newest.insert(task.to_owned(), status);
         state.unsent.insert(task.to_owned());
         drop(state);
@@ -51,14 +47,14 @@ impl Reports {
     }
 
     pub(crate) fn remove(&self, task: &str) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.newest.remove(task);
         state.unsent.remove(task);
     }
 
     /// Marks all statuses as unsent, for a new session.
     pub fn resend_all(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.unsent = state.newest.keys().cloned().collect();
         drop(state);
         self.changed.notify_one();
@@ -76,7 +72,7 @@ impl Reports {
     }
 
     fn take_now(&self) -> Vec<TaskStatusUpdate> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (mut batch, mut size) = (Vec::new(), 0);
         while size < MAX_BATCH_BYTES
             && let Some(task_id) = state.unsent.pop_first()

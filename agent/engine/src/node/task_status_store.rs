@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
 use tokio::sync::Notify;
@@ -63,7 +63,7 @@ impl StatusStore {
     /// Returns the assignments from the last [`Self::save_assignments`]. Unreadable assignments
     /// count as empty, since the manager resends them.
     pub fn assignments(&self) -> Arc<Assignments> {
-        lock(&self.assignments).clone()
+        self.assignments.lock().clone()
     }
 
     /// Returns whether the assignments file existed but was unreadable, as after a power failure.
@@ -77,8 +77,8 @@ impl StatusStore {
     ///
     /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
-        *lock(&self.assignments) = Arc::new(assignments);
-        lock(&self.unsaved).assignments = true;
+        *self.assignments.lock() = Arc::new(assignments);
+        self.unsaved.lock().assignments = true;
         self.save()
     }
 
@@ -88,7 +88,7 @@ impl StatusStore {
     }
 
     pub(crate) fn status(&self, task: &str) -> Option<TaskStatus> {
-        lock(&self.statuses).get(task).cloned()
+        self.statuses.lock().get(task).cloned()
     }
 
     /// Updates a task's status, and saves it once the task is ready. A restarted agent repeats the
@@ -98,11 +98,11 @@ impl StatusStore {
     ///
     /// Returns an error if saving fails. The in-memory state is still updated.
     pub(crate) fn save_status(&self, task: &str, status: &TaskStatus) -> io::Result<()> {
-        lock(&self.statuses).insert(task.to_owned(), status.clone());
+        self.statuses.lock().insert(task.to_owned(), status.clone());
         if status.state() < TaskState::Ready {
             return Ok(());
         }
-        lock(&self.unsaved).tasks.insert(task.to_owned());
+        self.unsaved.lock().tasks.insert(task.to_owned());
         self.save()
     }
 
@@ -118,7 +118,7 @@ impl StatusStore {
 
     /// Returns whether all state is on disk and would survive a reboot.
     pub(crate) fn is_on_disk(&self) -> bool {
-        let unsaved = lock(&self.unsaved);
+        let unsaved = self.unsaved.lock();
         let is_saved = !unsaved.assignments && unsaved.tasks.is_empty();
         is_saved && self.own.is_on_disk() && self.tasks.is_on_disk()
     }
@@ -142,10 +142,10 @@ impl StatusStore {
 
     /// Writes all unsaved state.
     fn save(&self) -> io::Result<()> {
-        let (mut unsaved, mut saved) = (lock(&self.unsaved), Ok(()));
+        let (mut unsaved, mut saved) = (self.unsaved.lock(), Ok(()));
         let mut fails = |one: io::Result<()>| one.map_err(|error| saved = Err(error)).is_err();
         if unsaved.assignments {
-            let bytes = lock(&self.assignments).encode_to_vec();
+            let bytes = self.assignments.lock().encode_to_vec();
             unsaved.assignments = fails(self.own.save(ASSIGNMENTS, &bytes));
         }
         unsaved.tasks.retain(|task| {
@@ -156,19 +156,15 @@ impl StatusStore {
     }
 
     pub(crate) fn remove(&self, task: &str) -> io::Result<()> {
-        let _writing = lock(&self.unsaved);
-        lock(&self.statuses).remove(task);
+        let _writing = self.unsaved.lock();
+        self.statuses.lock().remove(task);
         self.tasks.remove(task)
     }
 
     /// Returns the IDs of all tasks with a stored status.
     pub(crate) fn tasks(&self) -> Vec<String> {
-        lock(&self.statuses).keys().cloned().collect()
+        self.statuses.lock().keys().cloned().collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Returns a placeholder for a lost status. The task's container then determines its real state.

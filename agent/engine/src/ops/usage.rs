@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_ingress::proxy::RouteStats;
 use shoal_proto::v1;
@@ -72,7 +72,7 @@ impl UsageMonitor {
     }
 
     async fn run(self) {
-        let publish = |sizes| *lock(&self.0.volumes) = Arc::new(sizes);
+        let publish = |sizes| *self.0.volumes.lock() = Arc::new(sizes);
         tokio::join!(self.record(), volume_sizes::watch(self.0.standalone.node(), publish));
     }
 
@@ -85,10 +85,10 @@ impl UsageMonitor {
                 let usage = rates::between(&previous, &sample);
                 // The sample ends the interval that it describes, even if the timer is late.
                 let time = unix_seconds(SystemTime::now() + MIN_RATE_INTERVAL) - FINE.step;
-                lock(&self.0.history).record(time, &usage);
+                self.0.history.lock().record(time, &usage);
             }
             if let Some(routes) = self.route_counters().await {
-                lock(&self.0.routes).push(Instant::now(), routes);
+                self.0.routes.lock().push(Instant::now(), routes);
             }
             if saved_at.elapsed() >= SAVE_INTERVAL {
                 saved_at = Instant::now();
@@ -102,7 +102,7 @@ impl UsageMonitor {
     pub async fn save(&self) {
         let shared = Arc::clone(&self.0);
         let saved = shoal_spawn::blocking(move || {
-            let bytes = lock(&shared.history).encode_to_vec();
+            let bytes = shared.history.lock().encode_to_vec();
             shoal_files::atomic::replace_unsynced(&shared.history_file, bytes)
         });
         if let Ok(Err(error)) = saved.await {
@@ -112,7 +112,7 @@ impl UsageMonitor {
 
     /// Reads the current counters of the host and its containers.
     pub async fn sample(&self) -> Result<Sample, OpError> {
-        let (standalone, volumes) = (self.0.standalone.clone(), lock(&self.0.volumes).clone());
+        let (standalone, volumes) = (self.0.standalone.clone(), self.0.volumes.lock().clone());
         Ok(shoal_spawn::blocking(move || Sample::read(&standalone, volumes)).await?)
     }
 
@@ -140,7 +140,7 @@ impl UsageMonitor {
         request: &v1::GetUsageHistoryRequest,
     ) -> Result<v1::GetUsageHistoryResponse, OpError> {
         let mut window = Window::new(request, SystemTime::now())?;
-        lock(&self.0.history).read(&request.stack, &request.service, &mut window);
+        self.0.history.lock().read(&request.stack, &request.service, &mut window);
         Ok(window.into_response())
     }
 
@@ -152,7 +152,7 @@ impl UsageMonitor {
     /// Returns the recent traffic of the ingress routes on this node.
     pub(crate) async fn route_traffic(&self) -> Vec<v1::RouteTraffic> {
         let current = self.route_counters().await.unwrap_or_default();
-        lock(&self.0.routes).traffic(Instant::now(), &current)
+        self.0.routes.lock().traffic(Instant::now(), &current)
     }
 }
 
@@ -167,8 +167,4 @@ fn until_next_interval() -> Duration {
 
 fn unix_seconds(time: SystemTime) -> i64 {
     shoal_proto::api::time::timestamp(time).seconds
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

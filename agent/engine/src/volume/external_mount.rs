@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use rustix::io::Errno;
 use shoal_proto::spec::volume::{Kind, Source};
@@ -33,10 +33,6 @@ pub(super) struct Mounts {
     busy: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
-}
-
 impl Mounts {
     /// Loads the mount references of a previous run from the volumes directory.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
@@ -44,7 +40,7 @@ impl Mounts {
     }
 
     fn mount_lock(&self, volume: &str) -> Arc<Mutex<()>> {
-        Arc::clone(lock(&self.busy).entry(volume.to_owned()).or_default())
+        Arc::clone(self.busy.lock().entry(volume.to_owned()).or_default())
     }
 
     /// Adds a reference and mounts the volume at `files` if needed. May block on the server.
@@ -59,7 +55,7 @@ impl Mounts {
         }
         self.holders.add(volume, holder)?;
         let mutex = self.mount_lock(volume);
-        let _guard = lock(&mutex);
+        let _guard = mutex.lock();
         if is_mount_point(files) { Ok(()) } else { MountArgs::from_source(source)?.mount(files) }
     }
 
@@ -67,7 +63,7 @@ impl Mounts {
     pub(super) fn release(&self, path: impl Fn(&str) -> PathBuf, holder: &str) {
         for volume in self.holders.remove(holder) {
             let mutex = self.mount_lock(&volume);
-            let _guard = lock(&mutex);
+            let _guard = mutex.lock();
             let is_free = self.holders.get(&volume).is_empty();
             if is_free && let Err(error) = detach(&path(&volume)) {
                 tracing::warn!(volume, %error, "cannot unmount the volume");
@@ -79,7 +75,7 @@ impl Mounts {
     /// get a new mount.
     pub(super) fn detach_for_remount(&self, files: &Path, volume: &str) -> io::Result<()> {
         let mutex = self.mount_lock(volume);
-        let _guard = lock(&mutex);
+        let _guard = mutex.lock();
         detach(files)
     }
 

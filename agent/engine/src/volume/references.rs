@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub(super) struct VolumeRefs {
@@ -33,17 +33,13 @@ impl VolumeRefs {
         Ok(Self { dir: dir.to_owned(), name, by_volume: Mutex::new(found) })
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<String>>> {
-        self.by_volume.lock()
-    }
-
     /// Adds a reference.
     ///
     /// # Errors
     ///
     /// Returns an error if it cannot be saved. It is still recorded in memory.
     pub(super) fn add(&self, volume: &str, holder: &str) -> io::Result<()> {
-        self.known().entry(volume.to_owned()).or_default().insert(holder.to_owned());
+        self.by_volume.lock().entry(volume.to_owned()).or_default().insert(holder.to_owned());
         let dir = self.dir.join(volume).join(self.name);
         fs::create_dir_all(&dir)?;
         fs::write(dir.join(holder), "")
@@ -52,7 +48,7 @@ impl VolumeRefs {
     /// Removes a holder's references and returns the volumes that are now unused.
     pub(super) fn remove(&self, holder: &str) -> Vec<String> {
         let mut free = Vec::new();
-        self.known().retain(|volume, holders| {
+        self.by_volume.lock().retain(|volume, holders| {
             if holders.remove(holder) {
                 // Stale references are cleaned up at the next start.
                 let _ = fs::remove_file(self.dir.join(volume).join(self.name).join(holder));
@@ -64,10 +60,10 @@ impl VolumeRefs {
     }
 
     pub(super) fn get(&self, volume: &str) -> BTreeSet<String> {
-        self.known().get(volume).cloned().unwrap_or_default()
+        self.by_volume.lock().get(volume).cloned().unwrap_or_default()
     }
 
     pub(super) fn all(&self) -> BTreeSet<String> {
-        self.known().values().flatten().cloned().collect()
+        self.by_volume.lock().values().flatten().cloned().collect()
     }
 }

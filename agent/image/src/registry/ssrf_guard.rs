@@ -9,7 +9,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
@@ -129,12 +129,8 @@ impl SsrfGuard {
 
     /// Returns the most private class of address that is allowed.
     fn max_locality(&self) -> Locality {
-        let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.furthest());
+        let own = self.0.registry.as_deref().and_then(literal).or_else(|| *self.0.furthest.lock());
         own.map_or(Locality::Remote, |own| self.locality(own))
-    }
-
-    fn furthest(&self) -> MutexGuard<'_, Option<IpAddr>> {
-        self.0.furthest.lock()
     }
 
     async fn addresses(self, name: String) -> io::Result<Vec<SocketAddr>> {
@@ -150,7 +146,7 @@ impl SsrfGuard {
             all.retain(|one| one.is_ipv4() || !one.ip().is_loopback());
         }
         if self.0.registry.as_deref() == Some(name) {
-            let mut furthest = self.furthest();
+            let mut furthest = self.0.furthest.lock();
             *furthest = all
                 .iter()
                 .map(SocketAddr::ip)

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_proto::spec::image_name::{CLUSTER, DOCKER_HUB};
 use tokio::sync::mpsc;
 
@@ -86,7 +86,7 @@ impl SourceChain {
     /// corrupted it too often.
     pub(crate) fn search(&self, blob: &Digest) -> Option<PeerFetch> {
         let peers = self.store.peers.get()?;
-        let corrupt = self.corrupt().get(blob).map_or(0, |corrupt| corrupt.times);
+        let corrupt = self.corrupt.lock().get(blob).map_or(0, |corrupt| corrupt.times);
         let manifest = self.manifest.get().cloned();
         let wanted =
             BlobRequest { blob: blob.clone(), manifest, is_last_resort: false, any_form: false };
@@ -103,10 +103,6 @@ impl SourceChain {
         let search = PeerFetch::begin(&self.store, self.store.peers.get()?, wanted, true);
         search.restart().await;
         Some(search)
-    }
-
-    fn corrupt(&self) -> MutexGuard<'_, BTreeMap<Digest, CorruptTransfers>> {
-        self.corrupt.lock()
     }
 
     /// Fetches and verifies a manifest or index by tag or digest. Peers are never trusted to
@@ -275,7 +271,7 @@ impl SourceChain {
             Err(IngestError::Content(LayerError::Digest { .. }))
                 if search.report_corrupt().await =>
             {
-                let mut all = self.corrupt();
+                let mut all = self.corrupt.lock();
                 let corrupt = all.entry(blob.clone()).or_default();
                 *corrupt = CorruptTransfers { times: corrupt.times + 1, is_new: true };
             }
@@ -286,7 +282,7 @@ impl SourceChain {
     /// Excludes the sources that may have sent corrupt data, and returns whether to retry. See
     /// [`Sources::distrust`].
     pub(crate) fn distrust(&self, blob: &Digest, corrupt_attempts: &mut usize) -> bool {
-        let mut all = self.corrupt();
+        let mut all = self.corrupt.lock();
         let corrupt = all.get_mut(blob).is_some_and(|corrupt| std::mem::take(&mut corrupt.is_new));
         corrupt || self.registry.distrust(corrupt_attempts)
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::rootfs::upperdir_lock::{self, UpperdirLock};
 use crate::sys::Process;
@@ -42,7 +42,7 @@ impl ActiveCopies {
     ) -> io::Result<Arc<Copier>> {
         let layer = identify(layer)?;
         let copier = Arc::new(Copier { process, claim: Mutex::new(claim) });
-        let mut copies = locked(&self.0);
+        let mut copies = self.0.lock();
         copies.retain(|(_, copier)| copier.strong_count() > 0);
         copies.push((layer, Arc::downgrade(&copier)));
         Ok(copier)
@@ -63,19 +63,15 @@ impl ActiveCopies {
     /// Sends SIGTERM to the helpers that use the layer.
     pub(crate) fn terminate(&self, layer: &Path) -> io::Result<()> {
         let layer = identify(layer)?;
-        let copies = locked(&self.0);
+        let copies = self.0.lock();
         let of_layer = copies.iter().filter(|(of, _)| *of == layer);
         for copier in of_layer.filter_map(|(_, copier)| copier.upgrade()) {
             // The process may already have exited.
             let _ = copier.process.signal(libc::SIGTERM);
-            *locked(&copier.claim) = None;
+            *copier.claim.lock() = None;
         }
         Ok(())
     }
-}
-
-fn locked<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
-    what.lock()
 }
 
 fn identify(layer: &Path) -> io::Result<Layer> {

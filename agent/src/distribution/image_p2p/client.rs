@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_core::image::locations::ContentKey;
 use shoal_engine::LeaderClient;
 use shoal_image::{
@@ -55,13 +55,9 @@ impl PeerClient {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (String, Channel)>> {
-        self.channels.lock()
-    }
-
     /// Returns a cached, lazily connected channel to a peer.
     fn channel(&self, peer: &Peer) -> Result<Channel, PeerError> {
-        let mut channels = self.lock();
+        let mut channels = self.channels.lock();
         if let Some((address, channel)) = channels.get(&peer.node)
             && *address == peer.address
         {
@@ -120,7 +116,7 @@ impl PeerClient {
             Err(status) if status.code() == Code::NotFound => Err(PeerError::Missing),
             Err(status) => {
                 // Reconnect next time, using the current certificate.
-                self.lock().remove(&peer.node);
+                self.channels.lock().remove(&peer.node);
                 Err(PeerError::Failed(status.message().to_owned()))
             }
         }

@@ -1,13 +1,11 @@
 //! Forwards registry requests between nodes over mutual TLS.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::Body;
 use http::header::{CONNECTION, EXPECT, HOST, RANGE, TRANSFER_ENCODING};
 use http::{HeaderName, HeaderValue, Method, Request, Response, Version};
-use parking_lot::MutexGuard;
 use shoal_core::store::Store;
 use shoal_image::Digest;
 use shoal_proto::NodeId;
@@ -178,7 +176,7 @@ impl Registry {
             Err(error) => Err(error),
         };
         let response = response.map_err(|error| {
-            self.channels().remove(address);
+            self.shared.channels.lock().remove(address);
             RegistryError::Unreachable(format!("{address}: {}", root_cause(&error)))
         })?;
         let (head, body) = response.into_parts();
@@ -188,13 +186,9 @@ impl Registry {
         Ok(response)
     }
 
-    fn channels(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
-        self.shared.channels.lock()
-    }
-
     /// Returns a cached or new connection to a manager, which must present a manager certificate.
     async fn channel(&self, address: &str) -> Result<Channel, RegistryError> {
-        if let Some(channel) = self.channels().get(address) {
+        if let Some(channel) = self.shared.channels.lock().get(address) {
             return Ok(channel.clone());
         }
         let credentials =
@@ -206,7 +200,7 @@ impl Registry {
         let endpoint =
             DIALER.endpoint(address, tls).map_err(unreachable)?.http2_adaptive_window(true);
         let channel = endpoint.connect().await.map_err(unreachable)?;
-        self.channels().insert(address.to_owned(), channel.clone());
+        self.shared.channels.lock().insert(address.to_owned(), channel.clone());
         Ok(channel)
     }
 }

@@ -91,12 +91,8 @@ impl Upload {
         self.size.load(Ordering::Relaxed)
     }
 
-    fn used(&self) -> MutexGuard<'_, Instant> {
-        self.used.lock()
-    }
-
     fn idle(&self) -> Duration {
-        self.used().elapsed()
+        self.used.lock().elapsed()
     }
 
     async fn acquire(&self) -> Result<UploadGuard, RegistryError> {
@@ -112,7 +108,7 @@ impl Upload {
     ) -> Result<UploadGuard, RegistryError> {
         let mut chunks = body.into_data_stream();
         loop {
-            *self.used() = Instant::now();
+            *self.used.lock() = Instant::now();
             let chunk = match timeout(IDLE_TIMEOUT, chunks.next()).await {
                 Ok(None) => return Ok(guard),
                 Ok(Some(Ok(chunk))) => chunk,

@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use shoal_core::store::Store;
@@ -138,7 +138,7 @@ impl Authenticator {
             let text = stored.and_then(|stored| String::from_utf8(stored.data.to_vec()).ok());
             let is_valid = self.verify(login.password, text, keys).await?;
             let stored = stored.filter(|_| is_valid).ok_or(RegistryError::InvalidCredentials)?;
-            let mut access = lock(&self.cache);
+            let mut access = self.cache.lock();
             if access.values().map(CachedCredentials::len).sum::<usize>() >= MAX_ENTRIES {
                 access.clear();
             }
@@ -156,7 +156,7 @@ impl Authenticator {
     /// counted here, because a delayed response already reveals a wrong guess and the client could
     /// then disconnect.
     fn is_cached(&self, from: &[ThrottleKey], tag: &[u8], version: Option<PayloadId>) -> bool {
-        let right = lock(&self.cache);
+        let right = self.cache.lock();
         let logins = right
             .get(from)
             .filter(|_| self.cache_misses.check_limit(from, CACHE_MISS_FACTOR).is_ok());
@@ -198,7 +198,7 @@ impl Authenticator {
 impl FailureCounter {
     /// Fails if any key has reached `times` its attempt limit.
     fn check_limit(&self, keys: &[ThrottleKey], times: u32) -> Result<(), RegistryError> {
-        let wrong = lock(&self.0);
+        let wrong = self.0.lock();
         let is_throttled = |key: &ThrottleKey| match wrong.get(key) {
             Some((count, since)) => {
                 *count >= times * key.max_attempts() && since.elapsed() < WINDOW
@@ -212,7 +212,7 @@ impl FailureCounter {
     }
 
     fn record(&self, keys: Vec<ThrottleKey>) {
-        let mut wrong = lock(&self.0);
+        let mut wrong = self.0.lock();
         wrong.retain(|_, (_, since)| since.elapsed() < WINDOW);
         if wrong.len() >= MAX_ENTRIES {
             wrong.clear();
@@ -221,10 +221,6 @@ impl FailureCounter {
             wrong.entry(key).or_insert((0, Instant::now())).0 += 1;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]
@@ -275,7 +271,7 @@ mod tests {
         let login = BasicAuth { name: "ann".to_owned(), password: "x".to_owned() };
         let _ = users.check(&store, login, vec![attacker.clone()]).now_or_never();
         let _permit = users.permits.acquire().await.unwrap();
-        assert_eq!(lock(&users.failures.0).get(&attacker).map(|(count, _)| *count), Some(1));
+        assert_eq!(users.failures.0.lock().get(&attacker).map(|(count, _)| *count), Some(1));
     }
 
     #[tokio::test]
@@ -283,7 +279,7 @@ mod tests {
         let (users, store) = (Authenticator::new(), Store::default());
         let (from, version) =
             (vec![ThrottleKey::Address([127, 0, 0, 1].into())], PayloadId::from_bits(1));
-        lock(&users.cache).insert(from.clone(), [(b"mark".to_vec(), version)].into());
+        users.cache.lock().insert(from.clone(), [(b"mark".to_vec(), version)].into());
         let _permit = users.permits.acquire().await.unwrap();
         for guess in 0..100 {
             assert!(users.is_cached(&from, b"mark", Some(version)));

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_docker::detach_keys::Detector;
 use shoal_proto::v1::attach_response::Part;
 use shoal_proto::v1::{AttachResponse, KillContainerRequest, LogStream, TerminalSize};
@@ -64,17 +64,13 @@ pub(super) struct Session<'a> {
 struct InputSender(Mutex<mpsc::Sender<Input>>);
 
 impl InputSender {
-    fn current(&self) -> MutexGuard<'_, mpsc::Sender<Input>> {
-        self.0.lock()
-    }
-
     fn replace(&self, sender: mpsc::Sender<Input>) {
-        *self.current() = sender;
+        *self.0.lock() = sender;
     }
 
     /// Sends input, dropping it if the process has exited or the agent has stopped.
     async fn send(&self, input: Input) {
-        let sender = self.current().clone();
+        let sender = self.0.lock().clone();
         let _ = sender.send(input).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_image::build::SshRequest;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::{BuildProgress, SshAgentData};
@@ -18,7 +18,7 @@ pub(super) struct PendingRequests(Arc<Mutex<Waiters>>);
 impl PendingRequests {
     /// Registers a request and returns the message for the client.
     pub(super) fn register(&self, request: SshRequest) -> BuildProgress {
-        let mut waiters = self.lock();
+        let mut waiters = self.0.lock();
         waiters.insert(request.message.connection, request.response);
         waiters.retain(|_, waiter| !waiter.is_closed());
         BuildProgress { progress: Some(Progress::Ssh(request.message)) }
@@ -26,13 +26,9 @@ impl PendingRequests {
 
     /// Delivers a response from the client.
     pub(super) fn complete(&self, response: SshAgentData) {
-        if let Some(waiter) = self.lock().remove(&response.connection) {
+        if let Some(waiter) = self.0.lock().remove(&response.connection) {
             // The step may have exited.
             let _ = waiter.send(response);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiters> {
-        self.0.lock()
     }
 }
