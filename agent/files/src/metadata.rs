@@ -56,6 +56,10 @@ impl Metadata<'_> {
             for (name, value) in xattrs {
                 policy.set(file, name, value)?;
             }
+            // An access ACL rewrites the mode, but a volume's file must get the recorded one.
+            if matches!(policy, XattrPolicy::VolumeData) && !xattrs.is_empty() {
+                fchmod(file, self.mode)?;
+            }
         }
         if let Some(times) = &self.times {
             futimens(file, times)?;
