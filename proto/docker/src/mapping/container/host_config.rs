@@ -114,7 +114,7 @@ fn short_notation(one: &v1::Mount) -> Option<String> {
 fn show_binds(from: &Settings) -> Value {
     // Anonymous volumes are in `Config.Volumes`.
     let named = from.spec.mounts.iter().filter(|one| !one.source.is_empty());
-    named.filter_map(short_notation).collect::<Vec<_>>().into()
+    Value::list_or_null(named.filter_map(short_notation).collect::<Vec<_>>())
 }
 
 fn read_binds(to: &mut Settings, json: &Json) -> Result<()> {
@@ -133,7 +133,7 @@ fn read_tmpfs(to: &mut Settings, json: &Json) -> Result<()> {
 
 fn show_mounts(from: &Settings) -> Value {
     let long = from.spec.mounts.iter().filter(|one| short_notation(one).is_none());
-    Value::List(long.map(mount::show).collect())
+    Value::list_or_null(long.map(mount::show).collect::<Vec<_>>())
 }
 
 fn read_mounts(to: &mut Settings, json: &Json) -> Result<()> {
