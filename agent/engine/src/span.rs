@@ -9,7 +9,7 @@ use tracing::Span;
 /// Creates the span. For a standalone container, `service` is its name and `task` its ID.
 pub(crate) fn task(spec: Option<&ContainerSpec>, service: &str, task: &str) -> Span {
     let stack = spec.and_then(|spec| spec.labels.get(STACK_LABEL)).map_or("", String::as_str);
-    tracing::debug_span!("task", stack, service, task)
+    tracing::debug_span!("task", %stack, %service, %task)
 }
 
 /// Runs `work` on a blocking thread, in the current span.

@@ -29,7 +29,7 @@ fn log_filter_follows_the_deploy_of_one_stack() {
 
     let has_line = |log: &str, parts: &[&str]| {
         let mut lines = log.lines().filter(|line| line.contains(" DEBUG "));
-        lines.any(|line| parts.iter().all(|part| line.replace('"', "").contains(part)))
+        lines.any(|line| parts.iter().all(|part| line.contains(part)))
     };
     let logs = [follower.log(), leader.log()];
     for log in &logs {
