@@ -37,14 +37,12 @@ impl Output {
     }
 }
 
-/// An agent under test. Dropping it kills its containers and removes its directories, and fails the
-/// test if the agent has logged an error.
+/// An agent under test. Dropping it kills its containers, removes its directories and checks its
+/// log (see [`Self::allow_error`]).
 pub struct Agent {
     pub host: Host,
     dir: tempfile::TempDir,
     process: Option<Child>,
-    /// Mount point of the tmpfs that backs the data directory, if any.
-    tmpfs_mount: Option<String>,
     /// Loop device that backs the data directory, if any.
     disk: Option<Disk>,
     /// Mount namespace of the agent and `ctl`, if the node has its own `/srv`.
@@ -84,7 +82,6 @@ impl Agent {
             host,
             dir,
             process: None,
-            tmpfs_mount: None,
             disk: None,
             private_files: None,
             flags,
@@ -169,8 +166,11 @@ impl Agent {
         fs::write(self.config_path(), text).unwrap();
     }
 
-    /// Mounts a tmpfs of the given size on the data directory.
+    /// Mounts a tmpfs of the given size on the data directory, which the test may fill.
     pub fn limit_data(&mut self, size: &str) {
+        self.allow_error("disk full");
+        self.allow_error("No space left on device");
+        self.allow_error("Raft log unwritable");
         let data = self.dir().join("data");
         fs::create_dir(&data).unwrap();
         let size = format!("size={size},mode=700");
@@ -178,7 +178,6 @@ impl Agent {
         let mut command = Command::new("mount");
         let status = command.args(["-t", "tmpfs", "-o", &size, "tmpfs", data]).status().unwrap();
         assert!(status.success());
-        self.tmpfs_mount = Some(data.to_owned());
     }
 
     /// Mounts a loop device with the given file system on the data directory, as required by
@@ -424,6 +423,7 @@ impl Agent {
 
     /// Simulates a power failure without the restart. The node's switch port becomes free.
     pub fn power_off(&mut self) {
+        self.allow_error("cannot read this node's task assignments");
         self.kill("-9");
         let disk = self.disk.take().expect("the data directory should be on its own disk");
         self.disk = Some(disk.cut_power(|| self.kill_containers()));
@@ -453,12 +453,16 @@ impl Agent {
         until("all processes have exited", kill_all, Vec::is_empty);
     }
 
-    /// Permits errors that contain `text` in the agent's log. Any other error fails the test.
+    /// Permits errors that contain `text` in the agent's log. Any other error fails the test if
+    /// `SHOAL_FAIL_ON_LOGGED_ERRORS` is set, as it is in `make test`.
     pub fn allow_error(&self, text: &'static str) {
         self.allowed_errors.lock().push(text);
     }
 
     fn unexpected_errors(&self) -> Vec<String> {
+        if std::env::var_os("SHOAL_FAIL_ON_LOGGED_ERRORS").is_none() {
+            return Vec::new();
+        }
         let allowed = self.allowed_errors.lock();
         let is_error = |line: &&str| {
             line.split_whitespace().take(2).any(|word| word == "ERROR")
@@ -478,7 +482,8 @@ fn stripped_agent() -> PathBuf {
     }
     let dir = original.with_file_name("stripped");
     fs::create_dir_all(&dir).unwrap();
-    // Tests run in separate processes, and an agent takes a new file for an upgrade.
+    // Tests run in parallel processes. Write the file only once, because an agent that restarts
+    // from a newer file behaves as it does after an upgrade.
     let lock = File::open(&dir).unwrap();
     lock.lock().unwrap();
     let (stripped, partial) = (dir.join("agent"), dir.join("partial"));
@@ -518,12 +523,8 @@ impl Drop for Agent {
         self.remove_tunnel();
         self.cgroups().iter().for_each(|group| teardown::remove_cgroup(group));
         self.private_files = None;
-        teardown::unmount_below(&self.dir().join("run"));
-        teardown::unmount_below(&self.dir().join("data"));
         self.disk = None;
-        if let Some(data) = &self.tmpfs_mount {
-            teardown::unmount(data.as_ref());
-        }
+        teardown::unmount_below(self.dir());
         assert!(std::thread::panicking() || errors.is_empty(), "the agent logged {errors:#?}");
     }
 }

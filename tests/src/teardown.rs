@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::mount::UnmountFlags;
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Sends SIGKILL to a process, if it still exists.
@@ -43,14 +43,11 @@ pub fn remove_cgroup(group: &Path) {
     }
 }
 
-/// Detaches the file system at `path`, if there is one.
-pub(crate) fn unmount(path: &Path) {
-    let _ = rustix::mount::unmount(path, UnmountFlags::DETACH);
-}
-
-/// Detaches all file systems below `dir`, but not one that is mounted on `dir` itself.
+/// Detaches all file systems below `dir`.
 pub(crate) fn unmount_below(dir: &Path) {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let paths = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1)).map(Path::new);
-    paths.filter(|path| path.starts_with(dir) && *path != dir).for_each(unmount);
+    for path in paths.filter(|path| path.starts_with(dir)) {
+        let _ = unmount(path, UnmountFlags::DETACH);
+    }
 }

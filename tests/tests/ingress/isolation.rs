@@ -26,6 +26,7 @@ fn proxy_is_confined_and_runs_only_while_routes_exist() {
         return;
     }
     let agent = Agent::start();
+    agent.allow_error("port 80 is used by");
     agent.import_packed("python");
     let host = &agent.host;
     let connect = |group: &str, address: &str| {

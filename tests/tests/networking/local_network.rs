@@ -238,6 +238,7 @@ fn old_firewall_rules_stay_until_new_backend_applies() {
         return;
     }
     let mut agent = Agent::start();
+    agent.allow_error("refused the rules");
     agent.import_busybox();
     agent.must(&["run", "-d", "--name", "old", "busybox", "sleep", "1000"]);
     let tables = |agent: &Agent| agent.host.run("nft", &["list", "tables"]);
@@ -279,6 +280,7 @@ fn networked_containers_do_not_start_without_firewall_rules() {
         return;
     }
     let mut agent = Agent::prepare();
+    agent.allow_error("refused the rules");
     let (programs, refusing) = (agent.dir().join("bin"), agent.dir().join("refusing"));
     fs::create_dir(&programs).unwrap();
     let path = std::env::var("PATH").unwrap();

@@ -87,6 +87,7 @@ fn reloads_the_operators_certificate() {
         return;
     }
     let mut agent = Agent::prepare();
+    agent.allow_error("cannot load a TLS certificate");
     let [cert, key] = ["api.crt", "api.key"].map(|name| agent.file(name, ""));
     let renew = || {
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=api \

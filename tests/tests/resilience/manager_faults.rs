@@ -142,6 +142,10 @@ fn no_writes_lost_on_full_slow_or_torn_disk() {
         return;
     }
     let mut cluster = TestCluster::start(3, 0);
+    for manager in &cluster.managers {
+        manager.allow_error("the raft log cannot be written");
+        manager.allow_error("Raft log unwritable");
+    }
     let writers = writers(&cluster);
     wait_for_writes(&writers, 50, "the cluster is healthy");
     // Full disk on the leader: another manager takes over and the nodes reconnect to it.

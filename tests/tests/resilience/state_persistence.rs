@@ -315,6 +315,7 @@ fn temporary_fd_exhaustion_loses_no_data() {
         return;
     }
     let agent = start();
+    agent.allow_error("Too many open files");
     create_service(&agent, "db", "0s", &[]);
     wait_for_log_line(&agent, "db", "start", 1);
     let pid = pid_of_task(&agent, "db");
