@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # test.sh [--runs=RUN,...] [FILTER...]: runs the tests, or those whose names contain a filter, and
 # ends with the numbers of passed, failed and skipped tests. The runs are:
-#   check     the tests that need neither root nor additional programs; installs nothing
+#   check     the tests that need neither root nor additional programs; installs no package
 #   tests     all tests, as root (the default); PARTITION=1/3 selects a third of them
 #   iptables  the network tests, with the iptables backend
 #   vm        the cgroup v2 tests in a virtual machine, if the host has cgroup v1
@@ -14,6 +14,9 @@ runs=tests
 if [[ ${1:-} = --runs=* ]]; then runs=${1#--runs=} && shift; fi
 runs=$(applicable_runs ${runs//,/ })
 wants() { grep -qx "$1" <<<"$runs"; }
+! wants check || [ "$runs" = check ] || fail "the run \"check\" cannot be combined with others"
+# The long scenarios inject too many kinds of faults to list the errors that they cause.
+[[ " $* " = *" --ignored "* || -n ${SHOAL_KILLS:-} ]] || export SHOAL_FAIL_ON_LOGGED_ERRORS=1
 
 build= machine=
 finish() {
@@ -21,8 +24,8 @@ finish() {
     [ -z "$build" ] || kill "$build" 2>/dev/null || true
     # Do not leave the virtual machine running after a failure.
     [ -z "$machine" ] || wait "$machine" || true
-    # "make check" must be able to write the files that fuzz tests have created as root.
-    wants check || ! [ -e target/fuzz ] || as_root chown -hR "$(id -u)" target/fuzz || true
+    # "make check" and "cargo clean" must be able to write the files that tests create as root.
+    wants check || as_root chown -fhR "$(id -u)" target/fuzz target/debug/stripped || true
     report "$status" || exit 1
 }
 start_results
@@ -49,7 +52,7 @@ else
     build=
     mkdir -p target/test-images
     examples/hello/image.sh >target/test-images/hello.tar
-    if wants tests; then tests/attacker/build.sh target/test-images; fi
+    if wants tests || wants iptables; then tests/attacker/build.sh target/test-images; fi
     PATH=$PWD/target/programs/bin:$PATH:$PWD/target/tools:/usr/sbin:/sbin
     run_tests_as_root
 fi

@@ -35,7 +35,7 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
         with:
-          # All jobs compile the same dependencies. Only the first leaves no files that root owns.
+          # All jobs compile the same dependencies. Only the first saves them, as it needs no root.
           shared-key: dependencies
           save-if: ${{ strategy.job-index == 0 && github.ref == 'refs/heads/main' }}
       - run: .ci/run ${{ matrix.runs }}
