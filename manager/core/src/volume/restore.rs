@@ -1,4 +1,4 @@
-//! What a cluster that was restored from a backup must not assume about its volumes.
+//! Handles volume records that may be outdated because they were restored from a backup.
 
 use shoal_proto::v1::{NodeDescription, NodeState, TaskState};
 
