@@ -22,8 +22,13 @@ pub(crate) fn check_records(exec: impl Fn(&str, &str) -> Output) {
             |output| output.stdout == expected,
         );
     };
-    let [api, dns] = ["api", "dns"].map(|service| exec(service, "hostname -i").stdout);
-    let short_id = exec("dns", "hostname").stdout;
+    let read = |service: &str, script: &str| {
+        let output = exec(service, script);
+        assert!(output.code == 0 && !output.stdout.is_empty(), "{service}: {script}: {output:#?}");
+        output.stdout
+    };
+    let [api, dns] = ["api", "dns"].map(|service| read(service, "hostname -i"));
+    let short_id = read("dns", "hostname");
     let api_names = ["api", "app-api-1", "API-host", "api.example.test"];
     let dns_names = ["dns", "pihole", short_id.trim()];
     for from in ["api", "dns", "client"] {
