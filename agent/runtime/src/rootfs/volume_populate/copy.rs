@@ -355,7 +355,11 @@ mod tests {
             fs::write(from.join(format!("sub/{number}")), "").unwrap();
         }
         let mut swaps = 0;
-        for round in 0..20 {
+        // On a busy host, the attacker may not run during many copies.
+        for round in 0..500 {
+            if round >= 20 && swaps > 0 {
+                break;
+            }
             let to = dir.path().join(format!("to-{round}"));
             fs::create_dir(&to).unwrap();
             // Simulate an attacker that shares the volume.
@@ -363,8 +367,10 @@ mod tests {
                 let (sub, own) = (to.join("sub"), to.join("own"));
                 while fs::rename(&sub, &own).is_err() {}
                 symlink(&outside, &sub).unwrap();
+                // Count now, because the copy goes on in the renamed directory.
+                fs::read_dir(&own).unwrap().count()
             };
-            thread::scope(|scope| {
+            let copied_before_swap = thread::scope(|scope| {
                 let swapping = scope.spawn(swap);
                 let _ = copy(
                     &SafeDir::from_path(&from).unwrap(),
@@ -372,9 +378,9 @@ mod tests {
                     true,
                     None,
                 );
-                swapping.join().unwrap();
+                swapping.join().unwrap()
             });
-            swaps += usize::from(fs::read_dir(to.join("own")).unwrap().count() < 500);
+            swaps += usize::from(copied_before_swap < 500);
             assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "files landed outside");
             assert_eq!(fs::metadata(&outside).unwrap().mode() & 0o7777, 0o711);
         }
