@@ -474,6 +474,7 @@ fn container_runs_in_user_namespace() {
     let shown = remapped(&[
         "-v",
         "kept:/data",
+        "--hostname=remapped",
         "busybox",
         "sh",
         "-c",

@@ -27,7 +27,8 @@ pub(crate) fn check_records(exec: impl Fn(&str, &str) -> Output) {
         assert!(output.code == 0 && !output.stdout.is_empty(), "{service}: {script}: {output:#?}");
         output.stdout
     };
-    let [api, dns] = ["api", "dns"].map(|service| read(service, "hostname -i"));
+    // `hostname -i` fails if the default hostname, a short ID, happens to have only digits.
+    let [api, dns] = ["api", "dns"].map(|service| read(service, "tail -n1 /etc/hosts | cut -f1"));
     let short_id = read("dns", "hostname");
     let api_names = ["api", "app-api-1", "API-host", "api.example.test"];
     let dns_names = ["dns", "pihole", short_id.trim()];

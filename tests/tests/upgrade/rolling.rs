@@ -46,7 +46,7 @@ fn no_request_fails_and_no_container_restarts() {
         until("the port is open", || get(&outside, &format!("http://{target}/")), Option::is_some);
         https.arg(agent.host.address());
         must(agent, &format!("exec {} touch /start", client_container(agent)));
-        must(agent, "run -d --name single busybox sleep 10000");
+        must(agent, "run -d --name single --hostname single busybox sleep 10000");
     }
     let mut https = https.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut reports = BufReader::new(https.stdout.take().unwrap()).lines();
