@@ -4,19 +4,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::Duration;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
-/// Pause between two swaps. Without it, the renames would slow down every path lookup on the host,
-/// including those of the victim.
-const PAUSE: Duration = Duration::from_micros(100);
-
-/// Exchanges two paths again and again.
+/// Exchanges two paths in a tight loop.
 pub(crate) fn swap(a: &str, b: &str, times: u64) -> io::Result<()> {
     for _ in 0..times {
         renameat2(AT_FDCWD, a, AT_FDCWD, b, RenameFlags::RENAME_EXCHANGE)?;
-        std::thread::sleep(PAUSE);
     }
     println!("swapped {times} times");
     Ok(())

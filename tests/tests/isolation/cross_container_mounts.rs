@@ -234,7 +234,7 @@ fn symlink_cannot_disguise_source_as_system_directory() {
     fs::copy(lab.flag(), share.join("more/flag")).unwrap();
     symlink("../tmp", share.join("in/more")).unwrap();
     symlink("/etc", share.join("link")).unwrap();
-    let swap = "attacker swap /share/in /share/link 1000000000";
+    let swap = "while :; do attacker swap /share/in /share/link 1; done";
     lab.start("other", &[&format!("-v{text}:/share")], &["sh", "-c", swap]);
     let (outer, inner) = (format!("-v{text}/in:/in:ro"), format!("-v{text}/more:/in/more:ro"));
     let read = || lab.run(&[&outer, &inner], &["cat", "/tmp/flag"]);
