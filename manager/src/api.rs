@@ -15,6 +15,7 @@ pub(crate) mod networks;
 mod nodes;
 mod paging;
 mod rollout;
+mod run_state;
 mod secrets_configs;
 mod server;
 mod services;

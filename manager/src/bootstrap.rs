@@ -76,6 +76,7 @@ impl Bootstrap {
             None => {
                 // Any other nodes in the store come from a backup.
                 shoal_core::volume::mark_restored(store, context, changes);
+                shoal_core::node::mark_unknown(store, changes);
                 let taken = store.nodes().any(|node| node.spec.name == *name);
                 let name = if taken { format!("{name}-{node}") } else { name.clone() };
                 let mut spec = NodeSpec { name, ..NodeSpec::default() };

@@ -65,7 +65,9 @@ fn finder(method: &Method) -> Option<Finder> {
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
-        | (_, "ListServices" | "ListRoutes") => |_, message| target(message).ok(),
+        | (_, "ListServices" | "ListRoutes" | "SetStackRunState") => {
+            |_, message| target(message).ok()
+        }
         (_, "ListTasks" | "Logs" | "Watch") => |store, message| {
             let Selection { stack, service } = Selection::decode(message).ok()?;
             if stack.is_empty() { of_service(store, &service) } else { Some(stack) }
@@ -74,7 +76,7 @@ fn finder(method: &Method) -> Option<Finder> {
             let spec = Wrapper::decode(message).ok()?.inner;
             ServiceLabels::decode(&*spec).ok()?.labels.remove(STACK_LABEL)
         },
-        (_, "GetService" | "UpdateService" | "ScaleService")
+        (_, "GetService" | "UpdateService" | "ScaleService" | "SetServiceRunState")
         | (_, "RollbackService" | "RemoveService") => {
             |store, message| of_service(store, &target(message).ok()?)
         }

@@ -17,6 +17,8 @@ pub enum Feature {
     /// Stacks reserve their former ports and host names, and tokens have port, domain and quota
     /// grants.
     Ownership,
+    /// Services can be stopped: they have a [`crate::v1::RunStatus`].
+    RunStates,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Alerts keep the output of commands apart, and notifiers can ask for it.
@@ -38,6 +40,7 @@ impl Feature {
         let since = match self {
             Self::RestartAnnouncements => 9,
             Self::Ownership
+            | Self::RunStates
             | Self::TokenSessions
             | Self::AlertDetails
             | Self::CloudMetadataBlocking

@@ -51,7 +51,7 @@ pub(crate) enum Command {
     Update(Update),
     /// Give a rejoined or restored host the volumes, name and labels of its former node
     Reclaim(reclaim::Reclaim),
-    /// Move all tasks off a node, after listing the data and services that cannot move
+    /// Move all tasks off a node and wait until they run elsewhere; lists what cannot move first
     Drain(drain::Drain),
     /// Promote one or more nodes to manager
     Promote {

@@ -7,6 +7,7 @@ mod ls;
 mod mode;
 mod options;
 mod rollback;
+pub(super) mod run_state;
 mod scale;
 mod update;
 mod update_rm_flags;
@@ -16,7 +17,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use shoal_proto::v1::{
-    ListServicesRequest, ListTasksRequest, LogsRequest, RemoveServiceRequest, WatchRequest,
+    ListServicesRequest, ListTasksRequest, LogsRequest, RemoveServiceRequest, RunState,
+    WatchRequest,
 };
 
 pub(super) use ls::{Ls, ls};
@@ -36,7 +38,11 @@ pub(crate) enum Command {
     Create(LazyArgs<create::Create>),
     /// Update a service and wait for it to converge
     Update(LazyArgs<update::Update>),
-    /// Replace all tasks of one or more services with a rolling update
+    /// Stop one or more services, keeping their replica counts, data and logs
+    Stop(run_state::Services),
+    /// Start one or more stopped services and their dependencies
+    Start(run_state::Services),
+    /// Replace all tasks of one or more services with a rolling update, or start them if stopped
     Restart(update::Restart),
     /// Revert a service to its previous revision and wait for it to converge
     Rollback(rollback::Rollback),
@@ -81,6 +87,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     match command {
         Command::Create(args) => create::run(client, *args.0).await,
         Command::Update(args) => update::run(client, *args.0).await,
+        Command::Stop(args) => args.set(client, RunState::Stopped).await,
+        Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => update::restart(client, args).await,
         Command::Rollback(args) => rollback::run(client, args).await,
         Command::History(args) => history::run(client, args).await,

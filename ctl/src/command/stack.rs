@@ -20,7 +20,7 @@ use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
     ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
-    ReleaseReservationsRequest, RemoveStackRequest, StackSummary, WatchRequest,
+    ReleaseReservationsRequest, RemoveStackRequest, RunState, StackSummary, WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -49,6 +49,12 @@ pub(crate) enum Command {
     History(history::History),
     /// Restore a stack's services, images, configs and secrets from an earlier revision
     Rollback(history::Rollback),
+    /// Stop one or more stacks, dependents first, keeping their replica counts, data and logs
+    Stop(service::run_state::Stacks),
+    /// Start one or more stopped stacks in dependency order
+    Start(service::run_state::Stacks),
+    /// Stop one or more stacks and start them again. They are unavailable in between
+    Restart(service::run_state::Stacks),
     /// Let other stacks take host names and ports that a stack no longer uses
     Release {
         /// Stack name
@@ -136,6 +142,9 @@ pub(super) async fn run(
         Command::Plan(args) => args.run(client, read(loaded)?).await,
         Command::History(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
+        Command::Stop(args) => args.set(client, RunState::Stopped).await,
+        Command::Start(args) => args.set(client, RunState::Started).await,
+        Command::Restart(args) => args.set(client, RunState::Restarting).await,
         Command::Release { stack, names } => {
             let request = ReleaseReservationsRequest { stack, names: names.clone() };
             client.stacks.release_reservations(request).await?;
@@ -210,7 +219,12 @@ fn row(summary: &StackSummary) -> Row {
         "Services": summary.services.to_string(),
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
-        "State": if stack.removing { "removing" } else { "" },
+        "State": match summary.stopped_services {
+            _ if stack.removing => "removing",
+            0 => "",
+            stopped if stopped == summary.services => "stopped",
+            _ => "partly stopped",
+        },
         "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
     };
     Row::new(name, fields)

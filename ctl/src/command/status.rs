@@ -60,7 +60,11 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     };
     output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
     output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
-    output::line(format!("Services:  {} healthy{outdated}", ratio(status.services)))?;
+    let stopped = match status.stopped_services {
+        0 => String::new(),
+        count => format!(", {count} stopped"),
+    };
+    output::line(format!("Services:  {} healthy{stopped}{outdated}", ratio(status.services)))?;
     if let Some(versions) = &status.versions {
         output::line(format!("Version:   {}", describe_versions(versions)))?;
     }
@@ -68,6 +72,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     match status.alerts.len() {
         0 => output::line("Alerts:    none")?,
         count => output::line(format!("Alerts:    {count}"))?,
+    }
+    for note in &status.notes {
+        output::line(format!("Note:      {note}"))?;
     }
     for alert in &status.alerts {
         let severity = alert.severity().name().to_uppercase();

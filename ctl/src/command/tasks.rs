@@ -58,7 +58,8 @@ type Nodes = BTreeMap<String, ListedNode>;
 #[derive(Debug, Clone, Default)]
 struct ListedNode {
     name: String,
-    is_down: bool,
+    /// `None` for a node that has left the cluster.
+    state: Option<NodeState>,
 }
 
 /// Lists the tasks of all requests together.
@@ -95,8 +96,8 @@ async fn find(
     let nodes = client.list(ListNodesRequest::default()).await?;
     let notes = port_conflicts::messages(&tasks, &nodes);
     let listed = |node: Node| {
-        let is_down = node.status.is_some_and(|status| status.state() == NodeState::Down);
-        (node.id, ListedNode { name: node.spec.unwrap_or_default().name, is_down })
+        let state = node.status.map(|status| status.state());
+        (node.id, ListedNode { name: node.spec.unwrap_or_default().name, state })
     };
     let nodes: Nodes = nodes.into_iter().map(listed).collect();
     let is_node = |name: &str| nodes.values().any(|node| node.name == name);
@@ -108,7 +109,7 @@ async fn find(
 
 /// Returns a task's node. A node that has left the cluster is named by its ID.
 fn node_of(task: &Task, nodes: &Nodes) -> ListedNode {
-    let gone = || ListedNode { name: task.node_id.clone(), is_down: false };
+    let gone = || ListedNode { name: task.node_id.clone(), state: None };
     nodes.get(&task.node_id).cloned().unwrap_or_else(gone)
 }
 
@@ -169,7 +170,8 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     let status = task.status();
     let container = task.spec().container();
     // The status predates the node going down, and no stop reason has been set.
-    let is_lost = node.is_down && !state(task).is_terminal();
+    let is_lost = node.state == Some(NodeState::Down) && !state(task).is_terminal();
+    let is_unknown = node.state == Some(NodeState::Unknown) && !state(task).is_terminal();
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
     let is_unhealthy = state(task) == TaskState::Running && status.health() == Health::Unhealthy;
     let check_output = if is_unhealthy { status.message.as_str() } else { "" };
@@ -185,7 +187,7 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
         },
         "Node": &node.name,
         "DesiredState": capitalized(&desired(task).to_string()),
-        "CurrentState": current(task, no_trunc),
+        "CurrentState": if is_unknown { "Unknown".to_owned() } else { current(task, no_trunc) },
         "Health": health(task).to_string(),
         "Error": if no_trunc { reason.to_owned() } else { output::summarize(reason, ERROR_WIDTH) },
         "Ports": ports.join(","),
@@ -300,12 +302,17 @@ mod tests {
     fn error_column_shows_stop_reason() {
         let mut stopped = task(TaskState::Shutdown, "");
         stopped.stop_reason = "its node is drained".to_owned();
-        let on = |is_down| ListedNode { name: "w1".to_owned(), is_down };
-        let reason = |task: &Task| row(task, String::new(), &on(false), false).cell("Error");
+        let on = |state| ListedNode { name: "w1".to_owned(), state: Some(state) };
+        let reason =
+            |task: &Task| row(task, String::new(), &on(NodeState::Ready), false).cell("Error");
         assert_eq!(reason(&stopped), "its node is drained");
-        let lost = |state| row(&task(state, ""), String::new(), &on(true), false).cell("Error");
+        let lost =
+            |state| row(&task(state, ""), String::new(), &on(NodeState::Down), false).cell("Error");
         assert_eq!(lost(TaskState::Running), "node is unreachable");
         assert_eq!(lost(TaskState::Complete), "");
+        let restored =
+            row(&task(TaskState::Running, ""), String::new(), &on(NodeState::Unknown), false);
+        assert_eq!(restored.cell("CurrentState"), "Unknown");
         stopped.status.get_or_insert_default().error = "exit code 1".to_owned();
         assert_eq!(reason(&stopped), "exit code 1");
     }

@@ -58,6 +58,7 @@ pub(crate) fn awaited(service: &Service, since: Option<Timestamp>) -> AwaitedSer
         job_iteration: service.job.as_ref().map_or(0, |job| job.iteration),
         since,
         paused: matches!(update, UpdateState::Paused | UpdateState::RollbackPaused),
+        stopped: service.run_state() == shoal_proto::v1::RunState::Stopped,
     }
 }
 
@@ -161,7 +162,8 @@ fn brief(reason: &str) -> String {
     }
 }
 
-fn interrupted() -> ExitCode {
+/// Reports that Ctrl-C has ended a wait, and returns the exit code for it.
+pub(crate) fn interrupted() -> ExitCode {
     output::note("stopped waiting; the operation continues in the background");
     ExitCode::from(EXIT_INTERRUPTED)
 }

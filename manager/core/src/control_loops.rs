@@ -242,6 +242,7 @@ impl Control {
         {
             self.waiting.remove(&id);
             let Some(service) = view.store.service(id).cloned() else { continue };
+            self.stacks.extend(service.stack.filter(|_| service.is_stopped()));
             let mut changes = Changes::default();
             let wake_at = orchestrator::reconcile_service(
                 &view.store,

@@ -11,6 +11,7 @@ mod rename;
 mod reservations;
 mod restart_dependents;
 mod routes;
+mod run_state;
 mod semantics;
 mod service;
 mod source_location;
@@ -27,6 +28,7 @@ pub(crate) use label::STACK_LABELS;
 pub use network_attachments::lan_port_warning;
 pub use reservations::release_reservations;
 pub use routes::RouteProblem;
+pub use run_state::{RunStateError, set_run_state, stopped_warning};
 pub use service::{
     create_service, remove_service, roll_back_service, scale_service, update_service,
 };

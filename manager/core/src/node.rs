@@ -23,8 +23,8 @@ pub use description::{ObservedError, check_description, check_name};
 pub use overlay_address::allocate_overlay_addresses;
 pub use reclaim::{ReclaimError, reclaim};
 pub use status::{
-    Registration, heartbeat_timeout, marked_down, marked_ready, record_changes, registered,
-    with_inventory,
+    Registration, heartbeat_timeout, mark_unknown, marked_down, marked_ready, record_changes,
+    registered, with_inventory,
 };
 
 /// Tells an operator how to discard a node's cluster membership without losing its volumes.

@@ -22,6 +22,7 @@ mod removal;
 mod replicated;
 mod restart;
 pub mod rollout;
+pub(crate) mod run_state;
 mod slot_storage;
 mod slots;
 mod update_budget;
@@ -30,11 +31,11 @@ mod updater;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{ServiceCounts, TaskState};
+use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
 pub use leader_state::LeaderState;
 pub(crate) use placed::reconcile_placed;
-pub use rebalance::rebalance;
+pub use rebalance::{rebalance, single_node_notes};
 pub(crate) use restart::retry_now;
 pub(crate) use updater::is_safe_to_resume;
 
@@ -55,22 +56,38 @@ pub fn reconcile_service(
     if service.removing {
         return removal::reconcile_service(store, service, leader_state, context, changes);
     }
+    if service.is_stopped() {
+        // A stack stops its services itself, to order them.
+        if service.stack.is_none() {
+            run_state::reconcile(store, std::iter::once(service), context, changes);
+        }
+        return None;
+    }
+    let recheck_at = run_state::recheck_at(store, service, context.now);
     if service.is_job() {
-        return job::reconcile(store, service, leader_state, context, changes);
+        return earliest(
+            recheck_at,
+            job::reconcile(store, service, leader_state, context, changes),
+        );
     }
     let (is_rolled_back, check_at) =
         new_ports::reconcile(store, service, leader_state, context, changes);
     if is_rolled_back {
         return None;
     }
+    let check_at = earliest(check_at, recheck_at);
     earliest(check_at, long_running::reconcile(store, service, leader_state, context, changes))
 }
 
-/// Runs one reconciliation step for a stack: removes what it no longer needs, and recreates
-/// networks whose addresses changed.
+/// Runs one reconciliation step for a stack: removes what it no longer needs, recreates
+/// networks whose addresses changed, and stops the tasks of its stopped services.
 pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, changes: &mut Changes) {
     removal::reconcile_stack(store, stack, context, changes);
     network_recreation::reconcile(store, stack, context, changes);
+    if !stack.removing {
+        let services = store.stack_services(stack.id).map(Arc::as_ref);
+        run_state::reconcile(store, services, context, changes);
+    }
 }
 
 /// Returns the running, desired and completed task counts of a service. An unhealthy task does not
@@ -83,14 +100,15 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
             ServiceMode::ReplicatedJob { concurrent, .. } => concurrent,
             _ => completions,
         };
-        let in_progress = service.job.iteration > 0 && service.job.ended_at.is_none();
+        let in_progress =
+            service.job.iteration > 0 && service.job.ended_at.is_none() && !service.is_stopped();
         let desired =
             if in_progress { concurrent.min(completions - completed.min(completions)) } else { 0 };
         let running = job::running(store, service);
         return ServiceCounts { running, desired, completed, completions, updated: running };
     }
     let running = store.service_tasks(service.id).filter(|task| {
-        task.is_healthy() && task.desired <= TaskState::Running && !store.is_lost(task)
+        task.is_healthy() && task.desired <= TaskState::Running && is_reported(store, task)
     });
     let mut counts = ServiceCounts::default();
     for task in running {
@@ -104,9 +122,15 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         };
         // Completed slots are not expected to run.
         counts.completed = completed_slots(store, service).min(wanted);
-        counts.desired = wanted - counts.completed;
+        counts.desired = if service.is_stopped() { 0 } else { wanted - counts.completed };
     }
     counts
+}
+
+/// Returns whether the task's status is current: its node is neither down nor unknown.
+fn is_reported(store: &Store, task: &Task) -> bool {
+    let node = task.node.and_then(|node| store.node(node));
+    node.is_none_or(|node| node.status.state() == NodeState::Ready)
 }
 
 /// Counts the slots of a non-job service whose task has completed and will not be restarted.
@@ -130,7 +154,10 @@ fn completed_slots(store: &Store, service: &Service) -> u64 {
 /// Returns whether all tasks are up to date and starting or running, so that normal task progress
 /// needs no reconciliation.
 pub(crate) fn is_settled(store: &Store, service: &Service) -> bool {
-    if service.removing || revision::with_new_ports(store, service).is_some() {
+    if service.removing
+        || service.is_stopped()
+        || revision::with_new_ports(store, service).is_some()
+    {
         return false;
     }
     if service.is_job() {

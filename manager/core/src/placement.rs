@@ -6,7 +6,7 @@ mod constraint;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::{NodeState, Platform, TaskSpec};
+use shoal_proto::v1::{NodeState, PlacementStrategy, Platform, TaskSpec};
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
 
@@ -15,6 +15,17 @@ use crate::store::Node;
 /// How long a node gets no new tasks after going down twice. Doubles each further time.
 const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
 const MAX_FLAP_BACKOFF: Duration = Duration::from_secs(300);
+
+/// Returns whether tasks with this spec may change nodes just to even out their service. The caller
+/// must also check a task for anonymous volumes, which its image may declare.
+pub(crate) fn is_movable(spec: &TaskSpec) -> bool {
+    let (placement, mounts) = (spec.placement(), &spec.container().mounts);
+    placement.strategy() == PlacementStrategy::Spread
+        && placement.affinities.iter().all(|affinity| affinity.preferred)
+        && mounts.iter().all(|mount| !mount.is_node_local() && mount.node_id.is_empty())
+        // Co-located tasks cannot move independently.
+        && spec.colocated_services().is_empty()
+}
 
 /// A task's parsed placement rules.
 #[derive(Debug, Clone, Default)]

@@ -85,6 +85,7 @@ pub fn initial(
         vips: Vec::new(),
         ports: Vec::new(),
         removing: false,
+        run: Default::default(),
         last_spec_version: 1,
         update: UpdateStatus::default(),
         job: JobStatus::default(),

@@ -245,6 +245,7 @@ pub(crate) fn service(number: u128, name: &str, replicas: u64) -> Service {
         vips: Vec::new(),
         ports: Vec::new(),
         removing: false,
+        run: Default::default(),
         last_spec_version: 1,
         update: UpdateStatus::default(),
         job: JobStatus::default(),

@@ -90,14 +90,15 @@ pub fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
 #[must_use]
 pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
     let mut tasks = ServiceCounts::default();
-    let mut services = 0;
+    let (mut services, mut stopped_services) = (0, 0);
     for service in store.stack_services(stack.id) {
         let counts = counts(store, service);
         tasks.running += counts.running;
         tasks.desired += counts.desired;
         services += 1;
+        stopped_services += u64::from(service.is_stopped());
     }
-    StackSummary { stack: Some(stack.into()), services, tasks: Some(tasks) }
+    StackSummary { stack: Some(stack.into()), services, stopped_services, tasks: Some(tasks) }
 }
 
 /// Converts the latest version of a payload, adding its users and leaving out its data.

@@ -127,7 +127,9 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
         versions: Some(shoal_core::upgrade::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
-        services: Some(count(store.services().map(is_healthy))),
+        services: Some(count(store.services().filter(|one| !one.is_stopped()).map(is_healthy))),
+        stopped_services: store.services().map(|service| u32::from(service.is_stopped())).sum(),
+        notes: shoal_core::orchestrator::single_node_notes(store),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
         alerts: alerts.into_iter().map(v1::Alert::from).collect(),
     }

@@ -37,6 +37,7 @@ use tonic::{Request, Response, Status};
 
 use super::error::{missing_field, not_found};
 use super::paging::Page;
+use super::run_state::Selection;
 use super::secrets_configs::registry_kind;
 use super::{
     Api, allows_stale, cluster, events, lists, logs, networks, nodes, rollout, secrets_configs,
@@ -287,6 +288,22 @@ impl Control for Api {
         request: Request<ScaleServiceRequest>,
     ) -> Result<Response<ScaleServiceResponse>, Status> {
         self.scale(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_service_run_state(
+        &self,
+        request: Request<v1::SetServiceRunStateRequest>,
+    ) -> Result<Response<v1::SetRunStateResponse>, Status> {
+        let v1::SetServiceRunStateRequest { services, state } = request.into_inner();
+        self.set_run_state(Selection::Services(services), state).await
+    }
+
+    async fn set_stack_run_state(
+        &self,
+        request: Request<v1::SetStackRunStateRequest>,
+    ) -> Result<Response<v1::SetRunStateResponse>, Status> {
+        let v1::SetStackRunStateRequest { stack, state } = request.into_inner();
+        self.set_run_state(Selection::Stack(stack), state).await
     }
 
     async fn remove_service(

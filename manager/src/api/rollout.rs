@@ -40,6 +40,7 @@ fn awaited(service: AwaitedService) -> Result<RolloutTarget, Status> {
         job_iteration: service.job_iteration,
         since: service.since.as_ref().map_or_else(SystemTime::now, system_time),
         is_paused: service.paused,
+        is_stopped: service.stopped,
     })
 }
 

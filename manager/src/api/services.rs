@@ -75,6 +75,7 @@ impl Api {
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
         warnings.extend(deploy::lan_port_warning(&store, &requested));
+        warnings.extend(deploy::stopped_warning(&store, id));
         Ok(UpdateServiceResponse { service, warnings })
     }
 
@@ -103,7 +104,7 @@ impl Api {
         let options = WriterOptions { replicas: request.volume_replicas(), relocate_paths: false };
         let ScaleServiceRequest { service: name, replicas, .. } = request;
         let replicas = replicas.ok_or_else(|| missing_field("replicas"))?;
-        let ((id, warnings), store) = self
+        let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 deploy::scale_service(service, replicas, context, changes)
@@ -113,6 +114,7 @@ impl Api {
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
+        warnings.extend(deploy::stopped_warning(&store, id));
         Ok(ScaleServiceResponse { service, warnings })
     }
 

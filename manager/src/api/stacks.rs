@@ -142,6 +142,7 @@ fn response(
         since: Some(stack.meta.updated_at),
         // An update that was paused earlier fails the deploy too: the service does not match it.
         paused: false,
+        stopped: false,
     });
     let awaited = awaited.collect();
     let renamed = summary.renamed.into_iter().map(|(from, to)| RenamedService { from, to });

@@ -26,13 +26,14 @@ pub(super) struct LivenessLoop {
 impl LivenessLoop {
     /// Ends all sessions of earlier terms, and restarts the timeouts after `extra_grace`.
     pub(super) fn new(env: &Arc<dyn Environment>, extra_grace: Duration) -> Self {
-        env.liveness().lock().reset(ready_nodes(&env.raft().store()), env.uptime() + extra_grace);
+        env.liveness().lock().reset(awaited_nodes(&env.raft().store()), env.uptime() + extra_grace);
         Self { env: Arc::clone(env), has_timeouts: false }
     }
 }
 
-fn ready_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
-    store.nodes().filter(|node| node.status.state() == NodeState::Ready).map(|node| node.id)
+/// Returns the nodes from which heartbeats are expected.
+fn awaited_nodes(store: &Store) -> impl Iterator<Item = NodeId> {
+    store.nodes().filter(|node| node.status.state() != NodeState::Down).map(|node| node.id)
 }
 
 impl Loop for LivenessLoop {
@@ -40,7 +41,7 @@ impl Loop for LivenessLoop {
         let (liveness, context) = (self.env.liveness(), &now.context);
         let settings = Settings::from_store(store);
         let timeout = |id| node::heartbeat_timeout(store, &settings, id);
-        liveness.lock().track(ready_nodes(store), now.uptime);
+        liveness.lock().track(awaited_nodes(store), now.uptime);
         let nodes = liveness.lock().take_timed_out(timeout, now.uptime, self.env.is_responsive());
         self.has_timeouts = !nodes.is_empty();
         if self.has_timeouts {
@@ -54,7 +55,7 @@ impl Loop for LivenessLoop {
         // has committed during this step.
         let (latest, mut changes) = (self.env.raft().store(), Changes::default());
         let known = nodes.iter().filter_map(|id| latest.node(*id));
-        for old in known.filter(|node| node.status.state() == NodeState::Ready) {
+        for old in known.filter(|node| node.status.state() != NodeState::Down) {
             node::record_changes(old, node::marked_down(old, context.now), context, &mut changes);
         }
         let known = back.iter().filter_map(|id| latest.node(*id));

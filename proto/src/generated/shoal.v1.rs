@@ -182,6 +182,12 @@ pub struct GetClusterStatusResponse {
     /// Versions of the agents and of the cluster.
     #[prost(message, optional, tag = "7")]
     pub versions: ::core::option::Option<ClusterVersions>,
+    /// Advice that is not an alert, such as that all replicas of a service share one node.
+    #[prost(string, repeated, tag = "20")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of stopped services, which `services` does not count.
+    #[prost(uint32, tag = "21")]
+    pub stopped_services: u32,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -8836,6 +8842,29 @@ impl ::prost::Name for JobStatus {
         "/shoal.v1.JobStatus".into()
     }
 }
+/// The result of the latest stop or start of a service.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunStatus {
+    /// The requested state.
+    #[prost(enumeration = "RunState", tag = "1")]
+    pub state: i32,
+    /// When the state last changed.
+    #[prost(message, optional, tag = "2")]
+    pub changed_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Raft index that created the newest task from before the latest start.
+    #[prost(uint64, tag = "3")]
+    pub last_task_version: u64,
+}
+impl ::prost::Name for RunStatus {
+    const NAME: &'static str = "RunStatus";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RunStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RunStatus".into()
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicatedMode {
     #[prost(uint64, tag = "1")]
@@ -9147,6 +9176,9 @@ pub struct Service {
     /// The images in the service's revisions that a deployer chose.
     #[prost(message, repeated, tag = "20")]
     pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
+    /// Unset if the service has never been stopped.
+    #[prost(message, optional, tag = "22")]
+    pub run: ::core::option::Option<RunStatus>,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
@@ -9311,6 +9343,38 @@ impl ConcurrencyPolicy {
             "CONCURRENCY_POLICY_FORBID" => Some(Self::Forbid),
             "CONCURRENCY_POLICY_ALLOW" => Some(Self::Allow),
             "CONCURRENCY_POLICY_REPLACE" => Some(Self::Replace),
+            _ => None,
+        }
+    }
+}
+/// Whether a service is meant to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RunState {
+    Started = 0,
+    /// The tasks stop and are not replaced. The spec, the storage and the logs are kept.
+    Stopped = 1,
+    /// The tasks stop, and the service starts once all restarting services of its stack have stopped.
+    Restarting = 2,
+}
+impl RunState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Started => "RUN_STATE_STARTED",
+            Self::Stopped => "RUN_STATE_STOPPED",
+            Self::Restarting => "RUN_STATE_RESTARTING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RUN_STATE_STARTED" => Some(Self::Started),
+            "RUN_STATE_STOPPED" => Some(Self::Stopped),
+            "RUN_STATE_RESTARTING" => Some(Self::Restarting),
             _ => None,
         }
     }
@@ -10514,6 +10578,9 @@ pub struct StackSummary {
     pub stack: ::core::option::Option<Stack>,
     #[prost(uint64, tag = "2")]
     pub services: u64,
+    /// Number of those services that are stopped or stopping.
+    #[prost(uint64, tag = "20")]
+    pub stopped_services: u64,
     #[prost(message, optional, tag = "3")]
     pub tasks: ::core::option::Option<ServiceCounts>,
 }
@@ -10973,6 +11040,67 @@ impl ::prost::Name for RemovePayloadResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.RemovePayloadResponse".into()
+    }
+}
+/// Selects the services to stop or start.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetServiceRunStateRequest {
+    /// Service names or IDs. Services that share their namespaces are included, and so are the stopped
+    /// dependencies of a service that starts.
+    #[prost(string, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The new state. Required.
+    #[prost(enumeration = "RunState", optional, tag = "2")]
+    pub state: ::core::option::Option<i32>,
+}
+impl ::prost::Name for SetServiceRunStateRequest {
+    const NAME: &'static str = "SetServiceRunStateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetServiceRunStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetServiceRunStateRequest".into()
+    }
+}
+/// Selects the stack to stop, start or restart.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetStackRunStateRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The new state. Required.
+    #[prost(enumeration = "RunState", optional, tag = "2")]
+    pub state: ::core::option::Option<i32>,
+}
+impl ::prost::Name for SetStackRunStateRequest {
+    const NAME: &'static str = "SetStackRunStateRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetStackRunStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetStackRunStateRequest".into()
+    }
+}
+/// The result of a stop, start or restart.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetRunStateResponse {
+    /// The affected services. Pass them to WatchRollout.
+    #[prost(message, repeated, tag = "1")]
+    pub awaited: ::prost::alloc::vec::Vec<AwaitedService>,
+    /// Consequences that the user may not expect.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SetRunStateResponse {
+    const NAME: &'static str = "SetRunStateResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetRunStateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetRunStateResponse".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11485,6 +11613,9 @@ pub struct AwaitedService {
     /// versions count toward progress.
     #[prost(bool, tag = "6")]
     pub paused: bool,
+    /// Whether to wait for the tasks to stop, because the service was stopped after the change.
+    #[prost(bool, tag = "20")]
+    pub stopped: bool,
 }
 impl ::prost::Name for AwaitedService {
     const NAME: &'static str = "AwaitedService";
@@ -12177,6 +12308,36 @@ pub mod control_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Stops or starts services in dependency order. Does not wait for their tasks.
+        pub fn set_service_run_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetServiceRunStateRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetRunStateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/SetServiceRunState",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Stops, starts or restarts a stack's services in dependency order. Does not wait for their tasks.
+        pub fn set_stack_run_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetStackRunStateRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetRunStateResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/SetStackRunState",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Starts removing a service. Watch the service to wait for completion.
         pub fn remove_service(
             &mut self,
@@ -12784,6 +12945,22 @@ pub mod control_server {
             tonic::Response<super::ScaleServiceResponse>,
             tonic::Status,
         >;
+        /// Stops or starts services in dependency order. Does not wait for their tasks.
+        async fn set_service_run_state(
+            &self,
+            request: tonic::Request<super::SetServiceRunStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetRunStateResponse>,
+            tonic::Status,
+        >;
+        /// Stops, starts or restarts a stack's services in dependency order. Does not wait for their tasks.
+        async fn set_stack_run_state(
+            &self,
+            request: tonic::Request<super::SetStackRunStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetRunStateResponse>,
+            tonic::Status,
+        >;
         /// Starts removing a service. Watch the service to wait for completion.
         async fn remove_service(
             &self,
@@ -13273,6 +13450,20 @@ pub mod control_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Control/SetServiceRunState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_service_run_state(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/SetStackRunState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_stack_run_state(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/RemoveService" => {
                     call.with_message(
                         inner,
@@ -13543,6 +13734,9 @@ crate::grpc::wire_message!(RollbackServiceRequest);
 crate::grpc::wire_message!(RollbackServiceResponse);
 crate::grpc::wire_message!(ScaleServiceRequest);
 crate::grpc::wire_message!(ScaleServiceResponse);
+crate::grpc::wire_message!(SetServiceRunStateRequest);
+crate::grpc::wire_message!(SetRunStateResponse);
+crate::grpc::wire_message!(SetStackRunStateRequest);
 crate::grpc::wire_message!(RemoveServiceRequest);
 crate::grpc::wire_message!(RemoveServiceResponse);
 crate::grpc::wire_message!(CreatePayloadRequest);

@@ -35,6 +35,20 @@ accessors! {
     TaskSpec { container: ContainerSpec, placement: Placement }
 }
 
+impl v1::Service {
+    /// Returns whether the service is meant to run.
+    #[must_use]
+    pub fn run_state(&self) -> v1::RunState {
+        self.run.unwrap_or_default().state()
+    }
+
+    /// Returns whether the service is stopped or stopping, possibly as part of a restart.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.run_state() != v1::RunState::Started
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::v1::Task;

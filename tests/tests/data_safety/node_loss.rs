@@ -158,6 +158,10 @@ fn restored_manager_regains_its_data_without_a_deploy() {
     reset_membership(m1);
     m1.set_flags(&["--name", "m1", "--restore", "/srv/backup"]);
     m1.restart();
+    // The former node is unknown until it times out.
+    let state = ctl(m1, "node inspect -f {{.Status.State}} m1").stdout;
+    assert!(["unknown", "down"].contains(&state.trim()), "{state}");
+    assert_eq!(ctl(m1, "service ls -f name=t_db --format {{.Replicas}}").stdout, "0/1\n");
     expect_pending(m1, "t_host", &["/srv/t/uploads", "m1"]);
     let id = ctl(m1, "node inspect -f {{.ID}} self").stdout;
     ctl(m1, &format!("node reclaim {id}"));

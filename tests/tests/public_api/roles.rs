@@ -30,7 +30,8 @@ const DEPLOYER: &str = "
     GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
-    RestoreVolume RollbackService RollbackStack ScaleService StartVolumeImport StopContainer
+    RestoreVolume RollbackService RollbackStack ScaleService SetServiceRunState SetStackRunState
+    StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 6] =
     ["Audit", "Blobs", "Dispatcher", "NodeCa", "Raft", "VolumeTransfer"];

@@ -1,14 +1,20 @@
 //! Implements `ctl node drain`.
 
+mod wait;
+
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
+use shoal_proto::units::duration;
 use shoal_proto::v1::{NodeAvailability, UpdateNodeRequest};
 
 use super::impact;
 use crate::client::Client;
 use crate::command::volume::relocate;
 use crate::ui::output;
+use crate::ui::rollout_progress::interrupted;
+use wait::Evacuation;
 
 /// Options for `ctl node drain`.
 #[derive(Debug, Args)]
@@ -21,6 +27,12 @@ pub(crate) struct Drain {
     /// Do not prompt if services cannot move, which stops them, or anonymous volumes stay behind
     #[arg(short, long)]
     force: bool,
+    /// Exit without waiting for the tasks to run on other nodes
+    #[arg(short, long)]
+    detach: bool,
+    /// Maximum time to wait for the tasks, after any volumes have moved; 0 waits indefinitely
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
+    timeout: Duration,
 }
 
 pub(super) async fn run(client: &mut Client, args: Drain) -> anyhow::Result<ExitCode> {
@@ -36,7 +48,14 @@ pub(super) async fn run(client: &mut Client, args: Drain) -> anyhow::Result<Exit
         accept_impact: impact::confirm_drain(client, &args.node, args.force).await?,
         ..UpdateNodeRequest::default()
     };
+    let evacuation = Evacuation::plan(client, &args.node).await?;
     client.control.update_node(request).await?;
     output::line(args.node)?;
-    Ok(ExitCode::SUCCESS)
+    if args.detach {
+        return Ok(ExitCode::SUCCESS);
+    }
+    tokio::select! {
+        finished = evacuation.wait(client, args.timeout) => finished.map(|()| ExitCode::SUCCESS),
+        _ = tokio::signal::ctrl_c() => Ok(interrupted()),
+    }
 }

@@ -9,7 +9,7 @@ use crate::command::volume::records;
 use crate::ui::confirm::{accept, list};
 use crate::ui::output;
 
-async fn load(client: &mut Client, node: &str) -> Result<NodeImpact, Status> {
+pub(super) async fn load(client: &mut Client, node: &str) -> Result<NodeImpact, Status> {
     let request = GetNodeImpactRequest { node: node.to_owned() };
     Ok(client.control.get_node_impact(request).await?.into_inner())
 }

@@ -36,6 +36,10 @@ pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
     let spec = service.spec();
     let running = format!("{}/{}", counts.running, counts.desired);
     match mode(spec) {
+        Some(Mode::Replicated(mode)) if service.is_stopped() => {
+            format!("{}/{} (stopped)", counts.running, mode.replicas)
+        }
+        _ if service.is_stopped() => format!("{running} (stopped)"),
         Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => {
             format!("{running} ({}/{} completed)", counts.completed, counts.completions)
         }

@@ -4,12 +4,14 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::{GetServiceRequest, ListNetworksRequest, ServiceSpec, UpdateServiceRequest};
+use shoal_proto::v1::{
+    GetServiceRequest, ListNetworksRequest, RunState, Service, ServiceSpec, UpdateServiceRequest,
+};
 
 use super::options::{Networks, Options, ShellWords};
-use super::rollback;
 use super::update_rm_flags::Removals;
 use super::wait::{MONITOR_PERIOD, Wait};
+use super::{rollback, run_state};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -85,9 +87,7 @@ impl Update {
 }
 
 pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<ExitCode> {
-    let request = GetServiceRequest { service: args.service.clone() };
-    let found = client.control.get_service(request).await?.into_inner().service;
-    let Some(service) = found else { bail!("there is no service {}", args.service) };
+    let service = get(client, &args.service).await?;
     let networks = match args.options.has_networks() || args.removals.has_networks() {
         true => network_ids(client).await?,
         false => Networks::new(),
@@ -130,29 +130,47 @@ pub(crate) struct Restart {
 }
 
 pub(super) async fn restart(client: &mut Client, args: Restart) -> anyhow::Result<ExitCode> {
-    let mut code = ExitCode::SUCCESS;
+    let mut pending = Vec::new();
     for name in args.services {
-        let request = GetServiceRequest { service: name.clone() };
-        let found = client.control.get_service(request).await?.into_inner().service;
-        let Some(service) = found else { bail!("there is no service {name}") };
-        let mut spec = service.spec.unwrap_or_default();
-        spec.task.get_or_insert_default().force_update += 1;
-        let version = service.meta.unwrap_or_default().version;
-        let request = UpdateServiceRequest {
-            service: service.id,
-            version,
-            spec: Some(spec),
-            registry_auth: None,
-        };
-        let changed = client.control.update_service(request).await?.into_inner().service;
-        output::line(&name)?;
-        let ended =
-            args.wait.for_service(client, changed.unwrap_or_default(), MONITOR_PERIOD).await?;
-        if ended != ExitCode::SUCCESS {
-            code = ended;
+        pending.push((get(client, &name).await?, name));
+    }
+    while !pending.is_empty() {
+        let is_pending = |name: &str| pending.iter().any(|(other, _)| other.spec().name == name);
+        let next = pending.iter().position(|(service, _)| {
+            !service.spec().depends_on.iter().any(|dependency| is_pending(&dependency.service))
+        });
+        let (_, name) = pending.remove(next.unwrap_or(0));
+        let code = restart_one(client, name, &args.wait).await?;
+        if code != ExitCode::SUCCESS {
+            return Ok(code);
         }
     }
-    Ok(code)
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn restart_one(client: &mut Client, name: String, wait: &Wait) -> anyhow::Result<ExitCode> {
+    let service = get(client, &name).await?;
+    if service.is_stopped() {
+        return run_state::set_services(client, vec![name], RunState::Started, wait).await;
+    }
+    let mut spec = service.spec.unwrap_or_default();
+    spec.task.get_or_insert_default().force_update += 1;
+    let version = service.meta.unwrap_or_default().version;
+    let request = UpdateServiceRequest {
+        service: service.id,
+        version,
+        spec: Some(spec),
+        registry_auth: None,
+    };
+    let changed = client.control.update_service(request).await?.into_inner().service;
+    output::line(&name)?;
+    wait.for_service(client, changed.unwrap_or_default(), MONITOR_PERIOD).await
+}
+
+async fn get(client: &mut Client, name: &str) -> anyhow::Result<Service> {
+    let request = GetServiceRequest { service: name.to_owned() };
+    let found = client.control.get_service(request).await?.into_inner().service;
+    found.ok_or_else(|| anyhow::anyhow!("there is no service {name}"))
 }
 
 async fn network_ids(client: &mut Client) -> anyhow::Result<Networks> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use shoal_proto::units::duration;
-use shoal_proto::v1::Service;
+use shoal_proto::v1::{AwaitedService, Service};
 
 use crate::client::Client;
 use crate::ui::rollout_progress::{WaitOptions, awaited, wait_for_rollout};
@@ -35,12 +35,22 @@ impl Wait {
         service: Service,
         monitor: Duration,
     ) -> anyhow::Result<ExitCode> {
+        let since = service.meta.as_ref().and_then(|meta| meta.updated_at);
+        self.for_all(client, vec![awaited(&service, since)], monitor).await
+    }
+
+    /// Waits until all `services` have converged and their tasks have run for `monitor`.
+    pub(super) async fn for_all(
+        &self,
+        client: &mut Client,
+        services: Vec<AwaitedService>,
+        monitor: Duration,
+    ) -> anyhow::Result<ExitCode> {
         if self.detach {
             return Ok(ExitCode::SUCCESS);
         }
-        let since = service.meta.as_ref().and_then(|meta| meta.updated_at);
         let timeout = (!self.timeout.is_zero()).then_some(self.timeout);
         let options = WaitOptions { timeout, monitor, quiet: self.quiet };
-        wait_for_rollout(client, vec![awaited(&service, since)], options).await
+        wait_for_rollout(client, services, options).await
     }
 }

@@ -70,6 +70,7 @@ impl Policy<'_> {
                 let name = target(message)?;
                 lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
             }
+            "SetStackRunState" => lookup::stack(self.store, &target(message)?)?.spec.name.clone(),
             "DeployStack" => nested_target(message)?,
             "PlanStack" => {
                 let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();
@@ -91,6 +92,10 @@ impl Policy<'_> {
     ) -> Result<bool, RequestError> {
         match method {
             "UpdateService" | "RollbackService" | "ScaleService" | "RemoveService" => {
+                self.require_service(lookup::service(self.store, &target(message)?)?)?;
+            }
+            // This checks the last name. The change set is checked for the others.
+            "SetServiceRunState" => {
                 self.require_service(lookup::service(self.store, &target(message)?)?)?;
             }
             "Logs" => *message = self.pin_logs(Message::decode(&message[..])?)?.encode_to_vec(),

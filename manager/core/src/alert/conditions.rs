@@ -59,7 +59,7 @@ pub(super) fn scan(
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
     store.nodes().for_each(|node| scan.node(node, unreachable));
     scan.network_paths();
-    for service in store.services().filter(|service| !service.removing) {
+    for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.tasks(service);
         scan.update(service);
     }

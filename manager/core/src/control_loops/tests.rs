@@ -4,6 +4,7 @@ mod colocation;
 mod conflicts;
 mod properties;
 mod returning_node;
+mod run_state;
 mod spread;
 mod volumes;
 

@@ -326,6 +326,7 @@ impl StackPass<'_, '_, '_> {
                     let origin = format!("renamed from {}", old.spec.name);
                     let mut new = revision::with_spec(self.store, old, spec, &origin, self.context);
                     new.service.short_name = declared.name.as_str().into();
+                    new.service = self.started(&new.service);
                     new.put(self.store, self.context, self.changes);
                     deployed.renamed.push((old.spec.name.clone(), name));
                 }
@@ -339,6 +340,7 @@ impl StackPass<'_, '_, '_> {
                             new.service = revision::resumed(old, self.context);
                         }
                     }
+                    new.service = self.started(&new.service);
                     if new.service != **old {
                         deployed.updated.push(name);
                         new.put(self.store, self.context, self.changes);
@@ -364,6 +366,11 @@ impl StackPass<'_, '_, '_> {
             }
         }
         Ok(deployed)
+    }
+
+    fn started(&self, service: &Service) -> Service {
+        let state = shoal_proto::v1::RunState::Started;
+        orchestrator::run_state::with_state(self.store, service, state, self.context)
     }
 
     /// Returns whether this deployment removes `owner` or changes its container name.

@@ -145,6 +145,16 @@ pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
     node
 }
 
+/// Marks the ready nodes of a restored store as unknown, until they connect or time out.
+pub fn mark_unknown(store: &Store, changes: &mut Changes) {
+    for node in store.nodes().filter(|node| node.status.state() == NodeState::Ready) {
+        let mut status = node.status.clone();
+        status.set_state(NodeState::Unknown);
+        status.message = "has not connected since the cluster was restored".to_owned();
+        changes.observe(node.id, Observation::Status(status));
+    }
+}
+
 /// Returns how long the node `id` may stay without a heartbeat before it is marked down.
 #[must_use]
 pub fn heartbeat_timeout(store: &Store, settings: &Settings, id: NodeId) -> Duration {

@@ -34,7 +34,8 @@ fn current_tasks<'a>(
     store: &'a Store,
     service: &'a Service,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
-    store.service_tasks(service.id).filter(|task| match service.is_job() {
+    let tasks = store.service_tasks(service.id).filter(|task| !service.has_retired(task));
+    tasks.filter(|task| match service.is_job() {
         true => task.job_iteration == service.job.iteration,
         false => task.spec_version == service.spec_version,
     })
@@ -72,7 +73,7 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
             || dependency.condition() == DependencyCondition::Healthy
                 && task.status.health() == Health::Unhealthy
     };
-    if !dependency.required && current_tasks(store, other).any(has_failed) {
+    if !dependency.required && (other.is_stopped() || current_tasks(store, other).any(has_failed)) {
         return true;
     }
     if other.is_job() && dependency.condition() == DependencyCondition::Completed {

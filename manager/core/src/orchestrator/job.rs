@@ -67,6 +67,7 @@ pub(super) fn reconcile(
         return wake_at;
     }
     let unmet = dependency::unmet(store, service);
+    let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
     let mut run = Run {
         store,
         service,

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{TaskSpec, TaskState};
+use shoal_proto::v1::{TaskSpec, TaskState, UpdateState};
 
 use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
@@ -79,6 +79,7 @@ pub(super) fn reconcile(
         );
     }
     let unmet = dependency::unmet(store, service);
+    let unmet = unmet.or_else(|| super::run_state::unmet_indirectly(store, service));
     let spec = service.task_spec();
     let pass = Pass {
         store,
@@ -182,7 +183,12 @@ impl SlotPass<'_> {
         let Some(last) = last.filter(|last| !has_begun(last)) else {
             return self.fill(newest, context, changes);
         };
-        if budget.try_begin() {
+        // A start has no running task to protect, so it need not bring back the old spec first.
+        let service = self.pass.service;
+        let is_paused =
+            matches!(service.update.state(), UpdateState::Paused | UpdateState::RollbackPaused);
+        let is_starting = service.has_retired(last) && self.live().next().is_none();
+        if (is_starting && !is_paused) || budget.try_begin() {
             return self.fill(newest, context, changes);
         }
         // Until the slot may be updated, prefer its running task to any intended replacement.
@@ -456,7 +462,10 @@ impl SlotPass<'_> {
     fn unmet(&self, own: Option<&Task>, spec_version: u64) -> Option<&str> {
         let has_run = |other: &&Arc<Task>| {
             let is_own = own.is_some_and(|own| own.id == other.id);
-            !is_own && other.spec_version == spec_version && other.had_container()
+            !is_own
+                && other.spec_version == spec_version
+                && other.had_container()
+                && !self.pass.service.has_retired(other)
         };
         self.pass.unmet.filter(|_| !self.tasks.iter().any(has_run))
     }

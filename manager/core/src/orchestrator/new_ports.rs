@@ -30,7 +30,10 @@ pub(super) fn conflicts<'a>(
     service: &Service,
     ports: &[PortSpec],
 ) -> Vec<Reported<'a>> {
-    if ports.is_empty() || matches!(service.mode(), ServiceMode::Replicated(0)) {
+    if ports.is_empty()
+        || service.is_stopped()
+        || matches!(service.mode(), ServiceMode::Replicated(0))
+    {
         return Vec::new();
     }
     let id = service.id.to_string();

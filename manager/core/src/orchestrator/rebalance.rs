@@ -1,16 +1,16 @@
 //! Optional rebalancing of tasks onto new or recovered nodes. Tasks move one at a time, and each is
-//! replaced before it stops. Without rebalancing, healthy tasks are never moved.
+//! replaced before it stops. Without rebalancing, healthy tasks move only in an update.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{NodeAvailability, NodeState, PlacementStrategy, TaskState};
+use shoal_proto::v1::{NodeAvailability, NodeState, TaskState};
 
 use super::leader_state::LeaderState;
 use crate::clock_random::Context;
-use crate::placement::{PlacementRules, Subject, flapping_until};
+use crate::placement::{PlacementRules, Subject, flapping_until, is_movable};
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
@@ -59,16 +59,6 @@ pub fn rebalance(
 /// Returns whether all of the service's tasks are running, up to date and movable.
 fn can_rebalance(store: &Store, service: &Service) -> bool {
     let ServiceMode::Replicated(replicas) = service.mode() else { return false };
-    let placement = service.spec.task.as_ref().and_then(|task| task.placement.as_ref());
-    let is_even = placement.is_none_or(|placement| {
-        placement.strategy() == PlacementStrategy::Spread
-            && placement.affinities.iter().all(|affinity| affinity.preferred)
-    });
-    let has_volumes = service.spec.task.iter().flat_map(|task| &task.container).any(|container| {
-        container.mounts.iter().any(|mount| mount.is_node_local() || !mount.node_id.is_empty())
-    });
-    // Co-located tasks cannot move independently.
-    let has_companions = service.spec.task.iter().any(|task| !task.colocated_services().is_empty());
     let mut running = 0;
     for task in store.service_tasks(service.id).filter(|task| !task.state().is_terminal()) {
         let is_settled = task.is_healthy()
@@ -81,7 +71,39 @@ fn can_rebalance(store: &Store, service: &Service) -> bool {
         }
         running += 1;
     }
-    is_even && !has_volumes && !has_companions && !service.removing && running == replicas
+    is_movable(service.spec.task())
+        && !service.removing
+        && !service.is_stopped()
+        && running == replicas
+}
+
+/// Returns a note for each service that runs several replicas, all on one node. Returns none if the
+/// cluster has no other node for them.
+#[must_use]
+pub fn single_node_notes(store: &Store) -> Vec<String> {
+    let is_available = |node: &&Arc<Node>| {
+        node.is_connected() && node.spec.availability() == NodeAvailability::Active
+    };
+    let note = |service: &Arc<Service>| {
+        let ServiceMode::Replicated(replicas @ 2..) = service.mode() else { return None };
+        let live = store.service_tasks(service.id).filter(|task| task.is_live());
+        let nodes: Vec<NodeId> = live.filter_map(|task| task.node).collect();
+        let node = store.node(*nodes.first()?)?;
+        if nodes.len() as u64 != replicas || nodes.iter().any(|other| *other != node.id) {
+            return None;
+        }
+        let others = || store.nodes().filter(is_available).filter(|other| other.id != node.id);
+        others().next()?;
+        let (name, rules) = (&service.spec.name, PlacementRules::from_spec(service.spec.task()));
+        let can_spread =
+            can_rebalance(store, service) && others().any(|other| rules.violation(other).is_none());
+        let text = format!("all {replicas} replicas of {name} are on node {}", node.spec.name);
+        Some(match can_spread {
+            true => format!("{text}; spread them with \"ctl service restart {name}\""),
+            false => text,
+        })
+    };
+    store.services().filter_map(note).collect()
 }
 
 /// The number of a service's tasks on each eligible node.

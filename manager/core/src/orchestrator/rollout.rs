@@ -5,6 +5,7 @@
 //! the orchestrators' own rules. Tasks on unreachable nodes are not waited for.
 
 mod ports;
+mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub struct RolloutTarget {
     /// Whether the update remained paused after the change. If so, tasks of all spec versions
     /// count.
     pub is_paused: bool,
+    /// Whether the service was stopped after the change, so that its tasks must stop.
+    pub is_stopped: bool,
 }
 
 /// The current outcome of a rollout.
@@ -78,6 +81,9 @@ pub fn evaluate(
     let Some(service) = store.service(awaited.service).filter(|service| !service.removing) else {
         return failure(format!("service {name} was removed during the rollout"));
     };
+    if let Some(result) = stopped::evaluate(store, service, awaited) {
+        return result;
+    }
     if service.spec.schedule.is_some() {
         return (RolloutOutcome::Converged, None);
     }

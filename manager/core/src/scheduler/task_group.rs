@@ -14,7 +14,7 @@ use super::colocation::{self, ColocatedService};
 use super::filter::{self, Rejection};
 use super::node_usage::{Amounts, Loads, NodeLoad};
 use super::spread::{self, Groups, Tree};
-use crate::placement::{PlacementRules, Subject, flapping_until};
+use crate::placement::{PlacementRules, Subject, flapping_until, is_movable};
 use crate::store::{Node, Slot, Store, Task};
 use crate::volume::placement::Requirement;
 
@@ -164,7 +164,9 @@ impl TaskGroup {
             return self.check_pinned_node(store, task, loads.index_of(node), loads);
         }
         if let Some(index) = self.storage_node(store, task, loads, now) {
-            return Ok(index);
+            return Ok(self
+                .emptier_node(store, task, loads.at(index), loads, now)
+                .unwrap_or(index));
         }
         // A held task may inherit resources from its slot, so it cannot use the shared ranking.
         let is_like_others = self.volumes.iter().all(Requirement::allows_any_node)
@@ -228,6 +230,37 @@ impl TaskGroup {
             let fits = filter::rejection(self, task, load, handed_over.as_ref()).is_none();
             (fits && !refuses).then_some(index)
         })
+    }
+
+    /// Returns a node that spreads the service better than `current`, if the task is part of an
+    /// update and would inherit nothing there: an update discards the writable layer anyway.
+    fn emptier_node(
+        &mut self,
+        store: &Store,
+        task: &Task,
+        current: &NodeLoad,
+        loads: &Loads,
+        now: SystemTime,
+    ) -> Option<usize> {
+        let crowding = |group: &Self, load: &NodeLoad| {
+            let mut counts = group.groups.counts(load);
+            counts.push(staying(load, group.service, &group.departing));
+            counts
+        };
+        let mut earlier = task.predecessors.iter().filter_map(|one| store.task(one.task));
+        let inherits = earlier.any(|last| {
+            last.has_anonymous_volumes()
+                || last.had_container() && last.spec_version == task.spec_version
+        });
+        let is_alone = crowding(self, current).iter().all(|count| *count == 0);
+        if inherits || is_alone || !is_movable(&task.spec) || !self.colocated.is_empty() {
+            return None;
+        }
+        let index = self.scan(store, task, loads, now).ok()?;
+        let best = loads.at(index);
+        let (is_flapping, fails, ..) = self.rank(best, now);
+        let is_better = crowding(self, best) < crowding(self, current);
+        (is_better && !is_flapping && !fails).then_some(index)
     }
 
     /// Returns a waiting reason if the node with the slot's anonymous volumes is unschedulable. The

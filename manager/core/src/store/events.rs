@@ -326,6 +326,9 @@ fn service(old: Option<&Service>, new: &Service) -> Option<EntryBuilder> {
         state => state.to_string(),
     };
     let is_same = old.spec == new.spec && old.update == new.update;
+    if is_same && old.is_stopped() != new.is_stopped() {
+        return Some(builder(if new.is_stopped() { "stop" } else { "start" }));
+    }
     let message = if old.update == new.update { "" } else { &new.update.message };
     (!is_same).then(|| {
         builder("update")

@@ -14,8 +14,9 @@ use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     ClusterState, GenericResource, Health, JobStatus, NodeCondition, NodeDescription, NodeRole,
-    NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec, TaskActivity,
-    TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus, VolumeClaim, VolumeCopy,
+    NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, RunState, RunStatus, ServiceSpec,
+    StackSpec, TaskActivity, TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus,
+    VolumeClaim, VolumeCopy,
 };
 use shoal_proto::{
     ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
@@ -133,6 +134,8 @@ pub struct Service {
     pub ports: Vec<PortSpec>,
     /// Whether the service is being removed. It is deleted after its tasks have stopped.
     pub removing: bool,
+    /// Whether a user has stopped the service.
+    pub run: RunStatus,
     /// The highest `spec_version` assigned so far.
     pub last_spec_version: u64,
     /// Status of the most recent update.
@@ -223,6 +226,19 @@ impl Service {
     pub fn is_updated(&self) -> bool {
         use UpdateState::{Completed, None, RolledBack};
         matches!(self.update.state(), None | Completed | RolledBack)
+    }
+
+    /// Returns whether the service is stopped or stopping, possibly as part of a restart.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.run.state() != RunState::Started
+    }
+
+    /// Returns whether `task` was shut down before or by the latest stop. The service starts as if
+    /// such a task had never run, except that it reuses the task's storage.
+    pub(crate) fn has_retired(&self, task: &Task) -> bool {
+        task.desired > TaskState::Running
+            && (self.is_stopped() || task.meta.created_version <= self.run.last_task_version)
     }
 
     /// Returns whether the service runs one task per node.

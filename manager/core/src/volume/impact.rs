@@ -64,7 +64,12 @@ fn pinned_services(store: &Store, node: &Node) -> BTreeMap<String, BTreeSet<Stri
 }
 
 fn anonymous_volume_tasks(store: &Store, node: &Node) -> BTreeSet<String> {
-    let tasks = replicas(store, node).filter(|task| task.has_anonymous_volumes());
+    // A stopped service would start elsewhere.
+    let stopped = store.node_tasks(node.id).filter(|task| {
+        let is_stopped = store.service(task.service).is_some_and(|service| service.is_stopped());
+        is_stopped && task.pinned_node.is_none() && !task.storage_superseded
+    });
+    let tasks = replicas(store, node).chain(stopped).filter(|task| task.has_anonymous_volumes());
     tasks.map(|task| format!("{}.{}", task.service_name, task.slot)).collect()
 }
 

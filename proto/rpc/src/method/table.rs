@@ -134,6 +134,8 @@ const CONTROL: &[Method] = &[
     rpc("UpdateService", Operator, Leader).deployer(),
     rpc("RollbackService", Operator, Leader).deployer(),
     rpc("ScaleService", Operator, Leader).deployer(),
+    rpc("SetServiceRunState", Operator, Leader).deployer(),
+    rpc("SetStackRunState", Operator, Leader).deployer(),
     rpc("RemoveService", Operator, Leader).deployer(),
     rpc("CreatePayload", Operator, Leader),
     rpc("UpdatePayload", Operator, Leader),

@@ -12,6 +12,7 @@ import {
   NodeCondition,
   NodeRole,
   NodeState,
+  RunState,
   type Service,
   type Stack,
   type Task,
@@ -73,8 +74,13 @@ function isLost(task: Task): boolean {
   return cluster.nodes.get(task.nodeId)?.status?.state === NodeState.DOWN;
 }
 
+/** Returns whether the task's node has not connected since the cluster was restored. */
+function isUnknown(task: Task): boolean {
+  return cluster.nodes.get(task.nodeId)?.status?.state === NodeState.UNKNOWN;
+}
+
 export function isRunning(task: Task): boolean {
-  return task.status?.state === TaskState.RUNNING && !isLost(task);
+  return task.status?.state === TaskState.RUNNING && !isLost(task) && !isUnknown(task);
 }
 
 export function hasFailed(task: Task): boolean {
@@ -93,6 +99,7 @@ export function taskStatus(task: Task): Status {
   if (state === TaskState.COMPLETE) return status("neutral", "Completed");
   if (state > TaskState.RUNNING) return status("neutral", "Stopped");
   if (isLost(task)) return status("bad", "Lost");
+  if (isUnknown(task)) return status("warning", "Unknown");
   if (task.desiredState >= TaskState.SHUTDOWN) return status("neutral", "Stopping");
   if (task.status?.health === Health.UNHEALTHY) return status("bad", "Unhealthy");
   if (isRecovering(task)) {
@@ -129,6 +136,10 @@ export function isJob(service: Service): boolean {
   return mode === "replicatedJob" || mode === "globalJob";
 }
 
+export function isStopped(service: Service): boolean {
+  return service.run?.state === RunState.STOPPED;
+}
+
 function progressStatus(service: LiveService): Status {
   const { running, desired, completed } = service.counts;
   switch (service.update?.state) {
@@ -150,6 +161,12 @@ function progressStatus(service: LiveService): Status {
 /** A service with an alert or a troubled task is never shown as healthy, whatever its counts are. */
 export function serviceStatus(service: LiveService): Status {
   if (service.removing) return status("neutral", "Removing");
+  if (service.run?.state === RunState.RESTARTING) return status("busy", "Restarting");
+  if (isStopped(service)) {
+    return tasksOfService(service.id).some(isRunning)
+      ? status("busy", "Stopping")
+      : status("neutral", "Stopped");
+  }
   const tasks = tasksOfService(service.id).filter(isCurrent).map(taskStatus).filter(isProblem);
   return mostUrgent(progressStatus(service), [
     ...alertsAbout(service.id).map(alertStatus),
@@ -159,7 +176,10 @@ export function serviceStatus(service: LiveService): Status {
 
 export function stackStatus(stack: Stack): Status {
   if (stack.removing) return status("neutral", "Removing");
-  return mostUrgent(status("neutral", "Idle"), servicesOfStack(stack.id).map(serviceStatus));
+  const services = servicesOfStack(stack.id);
+  const worst = mostUrgent(status("neutral", "Idle"), services.map(serviceStatus));
+  if (isProblem(worst) || worst.tone === "busy" || !services.some(isStopped)) return worst;
+  return status("neutral", services.every(isStopped) ? "Stopped" : "Partly stopped");
 }
 
 export function nodeStatus(node: Node): Status {

@@ -29,6 +29,9 @@ pub(super) fn page(
     page.field("ID", &service.id);
     page.field("Name", &spec.name);
     page.list("Labels", pairs(&spec.labels));
+    if service.is_stopped() {
+        page.field("State", "stopped");
+    }
     page.field("Service Mode", mode::name(spec));
     page.field("Semantics", task.semantics());
     page.field("On Unhealthy", task.on_unhealthy());

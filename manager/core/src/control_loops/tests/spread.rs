@@ -9,7 +9,8 @@ use shoal_proto::v1::{Placement, UpdateConfig, UpdateOrder, UpdateState};
 use super::Leader;
 use super::properties::{LEVELS, skew};
 use crate::deploy::{create_service, update_service};
-use crate::store::Service;
+use crate::orchestrator::single_node_notes;
+use crate::store::{Change, Service};
 use crate::testing::{Lcg, for_any, node, service_spec};
 
 /// Creates nodes in two zones and a `web` service with the given update config.
@@ -76,6 +77,34 @@ fn update_keeps_one_task_per_node() {
                 force(&mut leader);
                 leader.settle();
             }
+        }
+    }
+}
+
+#[test]
+fn update_spreads_replicas_unless_they_have_anonymous_volumes() {
+    for (parallelism, start_first) in [(1, false), (1, true), (0, false), (0, true)] {
+        for (volumes, expected) in [(0, [1, 1, 1]), (1, [3, 0, 0])] {
+            let mut leader = start(1, 3, config(parallelism, start_first), false);
+            for task in leader.cluster.store.clone().tasks() {
+                let mut status = task.status.clone();
+                (status.container_id, status.lineage) = (task.id.to_string(), 1);
+                status.anonymous_volumes = vec![Default::default(); volumes];
+                leader.commit(vec![Change::Report { task: task.id, status }]);
+            }
+            assert!(single_node_notes(&leader.cluster.store).is_empty());
+            leader.put(node(2));
+            leader.put(node(3));
+            let notes = single_node_notes(&leader.cluster.store);
+            assert!(notes[0].starts_with("all 3 replicas of web are on node node-1"));
+            assert_eq!(notes[0].contains("ctl service restart"), volumes == 0);
+            force(&mut leader);
+            leader.settle();
+            let store = &leader.cluster.store;
+            let count = |host| store.node_tasks(host).filter(|task| task.is_live()).count();
+            let counts: Vec<usize> = store.nodes().map(|host| count(host.id)).collect();
+            assert_eq!(counts, expected, "{parallelism} at once, start first: {start_first}");
+            assert_eq!(single_node_notes(store).len(), volumes);
         }
     }
 }

@@ -24,6 +24,7 @@ impl Wait {
         cluster.put(node(1));
         cluster.put(node(2));
         let awaited = RolloutTarget {
+            is_stopped: false,
             service: service.id,
             name: service.spec.name.clone(),
             spec_version: service.spec_version,

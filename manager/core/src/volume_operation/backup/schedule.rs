@@ -4,13 +4,19 @@
 //! A backup that cannot start is recorded as failed.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use shoal_proto::api::time::system_time;
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::BackupPolicy;
 
 use super::{begin, policy, record_attempt};
 use crate::clock_random::{Context, earliest};
 use crate::store::{Changes, Event, Object, Store};
+
+/// Interval between checks of whether a postponed dump can run.
+const START_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a dump is postponed after its service was started, so that the database is ready.
+const START_PERIOD: Duration = Duration::from_secs(120);
 
 /// Remembers when the next backup is due, so that most passes do no work.
 #[derive(Debug, Default)]
@@ -40,6 +46,15 @@ impl BackupScheduler {
         }
         self.next_at
     }
+}
+
+/// Returns whether the policy's dump command needs a service that is stopped or has just started.
+fn awaits_start(store: &Store, policy: &BackupPolicy, now: SystemTime) -> bool {
+    let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
+    service.is_some_and(|service| {
+        let changed_at = service.run.changed_at.as_ref().map(system_time);
+        service.is_stopped() || changed_at.is_some_and(|at| abs_diff(now, at) < START_PERIOD)
+    })
 }
 
 fn reconcile(
@@ -73,6 +88,8 @@ fn reconcile(
         let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
         if due.is_none_or(|due| due > context.now) {
             next_at = earliest(next_at, due);
+        } else if awaits_start(store, policy, context.now) {
+            next_at = earliest(next_at, Some(context.now + START_CHECK_INTERVAL));
         } else if let Err(error) =
             begin(store, updated.clone(), (*policy).clone(), context, changes)
         {

@@ -65,6 +65,27 @@ fn after(cluster: &mut Cluster, time: Duration) -> Volume {
 }
 
 #[test]
+fn dump_is_postponed_while_its_service_is_stopped() {
+    use shoal_proto::v1::RunState;
+
+    let (mut cluster, mut app) = (cluster(), stack(1, "app"));
+    app.spec = Arc::new(spec("/backups/", |policy| {
+        policy.stop = false;
+        policy.dump = Some(BackupDump { service: "db".into(), ..BackupDump::default() });
+    }));
+    cluster.put(app);
+    after(&mut cluster, HOUR);
+    for state in [RunState::Stopped, RunState::Started] {
+        let mut db = crate::testing::service(1, "db", 1);
+        db.run.set_state(state);
+        cluster.put(db);
+        let volume = after(&mut cluster, 2 * HOUR);
+        assert_eq!(volume.backup.error, "");
+        assert_eq!(volume.operation.is_some(), state == RunState::Started);
+    }
+}
+
+#[test]
 fn missed_times_start_one_backup_and_failures_are_recorded() {
     let mut cluster = cluster();
     assert_eq!(after(&mut cluster, HOUR).operation, None);

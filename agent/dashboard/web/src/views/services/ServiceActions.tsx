@@ -2,14 +2,15 @@ import { RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { UpdateOrder, VolumeReplicas } from "@/generated";
+import { RunState, UpdateOrder, VolumeReplicas } from "@/generated";
 import { plural, shortImage } from "@/model/format";
 import { nameOf, replicaVolumes } from "@/model/objects";
 import { cluster, type LiveService } from "@/state/cluster";
-import { isJob } from "@/state/status";
+import { isJob, isStopped } from "@/state/status";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
+import { RunStateButton } from "./RunStateButton";
 
 export function ServiceActions({ service }: { service: LiveService }) {
   const mode = service.spec?.mode?.mode;
@@ -18,9 +19,12 @@ export function ServiceActions({ service }: { service: LiveService }) {
       <DialogButton icon={Undo2Icon} dialog={<RollbackDialog name={nameOf(service)} />}>
         Roll back
       </DialogButton>
+{isStopped(service) ? <RunStateButton kind="service" name={nameOf(service)} state={RunState.STARTED} /> : <>
+<RunStateButton kind="service" name={nameOf(service)} state={RunState.STOPPED} />
       <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
         Restart
       </DialogButton>
+</>}
       {mode?.case === "replicated" && (
         <DialogButton
           variant="primary"

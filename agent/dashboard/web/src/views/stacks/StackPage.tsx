@@ -1,8 +1,9 @@
 import { PencilIcon, Trash2Icon, Undo2Icon } from "lucide-preact";
+import { RunState } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
 import { cluster, servicesOfStack } from "@/state/cluster";
-import { stackStatus } from "@/state/status";
+import { isStopped, stackStatus } from "@/state/status";
 import { canManage, canReadLogs } from "@/state/user";
 import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
@@ -13,6 +14,7 @@ import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
+import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { DependencyGraph } from "./DependencyGraph";
@@ -36,6 +38,11 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
           Roll back
         </DialogButton>
       )}
+{!services.every(isStopped) && <>
+<RunStateButton kind="stack" name={name} state={RunState.STOPPED} />
+<RunStateButton kind="stack" name={name} state={RunState.RESTARTING} />
+</>}
+{services.some(isStopped) && <RunStateButton kind="stack" name={name} state={RunState.STARTED} />}
       <LinkButton variant="primary" icon={PencilIcon} href={paths.editor(name)}>
         Edit
       </LinkButton>

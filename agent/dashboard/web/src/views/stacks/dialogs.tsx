@@ -29,7 +29,7 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
     >
       <p>
         This deletes the stack's containers, networks, secrets, configs and revisions, including the
-        stored compose source. It cannot be undone.
+        stored compose source. It cannot be undone. To keep them, stop the stack instead.
       </p>
       <RemovalNotice services={servicesOfStack(stack.id).map(nameOf)} />
       <InputField

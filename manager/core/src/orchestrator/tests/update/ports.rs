@@ -33,6 +33,7 @@ impl Script {
 
     fn awaited(&self) -> RolloutTarget {
         RolloutTarget {
+            is_stopped: false,
             service: WEB,
             name: "web".to_owned(),
             spec_version: self.service().spec_version,

@@ -1,0 +1,135 @@
+//! Requests to stop, start and restart services. The orchestrator carries them out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::v1::{AwaitedService, RunState, SetRunStateResponse, TaskState, UpdateState};
+use shoal_proto::{Feature, ServiceId};
+
+use crate::clock_random::Context;
+use crate::orchestrator::retry_now;
+use crate::orchestrator::run_state::{dependencies, with_state};
+use crate::store::{Changes, Service, Store};
+use crate::upgrade::cluster_protocol;
+
+/// Error returned when services cannot be stopped, started or restarted.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RunStateError {
+    /// An older manager would start the services again.
+    #[error("cannot stop services until all managers are upgraded; see \"ctl status\"")]
+    OutdatedManagers,
+    /// The named service or its stack is being removed.
+    #[error("service {0} is being removed")]
+    Removing(String),
+    /// The named service still depends on tasks that a restart would not bring back.
+    #[error(
+        "cannot restart: the update of service {0} has not finished, and its new version may not \
+         work; finish the update, or run \"ctl service rollback {0}\""
+    )]
+    UnfinishedUpdate(String),
+}
+
+/// Records the changes that put `services` in `state`, together with the services that cannot be
+/// in another state: those that share their namespaces and, for a start, their dependencies.
+///
+/// # Errors
+///
+/// See [`RunStateError`].
+pub fn set_run_state<'a>(
+    store: &'a Store,
+    services: Vec<&'a Service>,
+    state: RunState,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<SetRunStateResponse, RunStateError> {
+    if state != RunState::Started && !Feature::RunStates.is_in(cluster_protocol(store)) {
+        return Err(RunStateError::OutdatedManagers);
+    }
+    let mut response = SetRunStateResponse::default();
+    for service in affected(store, services, state) {
+        let (name, stack) = (&service.spec.name, service.stack.and_then(|id| store.stack(id)));
+        if service.removing || stack.is_some_and(|stack| stack.removing) {
+            return Err(RunStateError::Removing(name.clone()));
+        }
+        match state {
+            RunState::Restarting if runs_old_spec(store, service) => {
+                return Err(RunStateError::UnfinishedUpdate(name.clone()));
+            }
+            RunState::Started if service.is_job() => {}
+            RunState::Started => retry_now(store, service, context, changes),
+            _ => response.warnings.extend(stop_warnings(store, service)),
+        }
+        if service.run.state() != state {
+            changes.update(context, with_state(store, service, state, context));
+        }
+        let update = service.update.state();
+        response.awaited.push(AwaitedService {
+            id: service.id.to_string(),
+            name: name.clone(),
+            spec_version: service.spec_version,
+            job_iteration: service.job.iteration,
+            since: Some(context.stamp()),
+            paused: matches!(update, UpdateState::Paused | UpdateState::RollbackPaused),
+            stopped: state == RunState::Stopped,
+        });
+    }
+    response.awaited.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(response)
+}
+
+/// Returns `requested` and the services that change their state with them.
+fn affected<'a>(
+    store: &'a Store,
+    requested: Vec<&'a Service>,
+    state: RunState,
+) -> Vec<&'a Service> {
+    let mut sharers: BTreeMap<&str, Vec<&Service>> = BTreeMap::new();
+    for service in store.services().filter(|service| !service.removing) {
+        for provider in service.spec.task().namespace_services() {
+            sharers.entry(provider).or_default().push(service);
+        }
+    }
+    let (mut all, mut queue) = (BTreeMap::<ServiceId, &Service>::new(), requested);
+    while let Some(service) = queue.pop() {
+        all.insert(service.id, service);
+        queue.extend(sharers.remove(service.spec.name.as_str()).unwrap_or_default());
+    }
+    if state != RunState::Stopped {
+        let needed = dependencies(store, all.values().copied().collect(), |_| true);
+        all.extend(needed.into_iter().filter(|(_, service)| service.is_stopped()));
+    }
+    all.into_values().collect()
+}
+
+fn runs_old_spec(store: &Store, service: &Service) -> bool {
+    let mut live = store.service_tasks(service.id).filter(|task| task.is_live());
+    !service.is_updated()
+        && live.any(|task| {
+            task.state() == TaskState::Running && task.spec_version != service.spec_version
+        })
+}
+
+fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
+    let name = &service.spec.name;
+    let lost = store.service_tasks(service.id).filter(|task| store.is_lost(task));
+    let nodes: BTreeSet<_> =
+        lost.filter_map(|task| Some(&store.node(task.node?)?.spec.name)).collect();
+    let lost = nodes.into_iter().map(|node| {
+        format!("node {node} is unreachable and may run tasks of {name} until it reconnects")
+    });
+    let unfinished = runs_old_spec(store, service).then(|| {
+        format!(
+            "the update of {name} has not finished; to start the previous version later, first run \
+             \"ctl service rollback {name}\""
+        )
+    });
+    lost.chain(unfinished).collect()
+}
+
+/// Returns the warning for a change to the service `id` if it is stopped.
+#[must_use]
+pub fn stopped_warning(store: &Store, id: ServiceId) -> Option<String> {
+    let name = &store.service(id).filter(|one| one.run.state() == RunState::Stopped)?.spec.name;
+    Some(format!(
+        "service {name} is stopped; the change applies after \"ctl service start {name}\""
+    ))
+}
