@@ -140,6 +140,23 @@ pub fn load_stack(
     Ok(Stack { spec, files, paths, builds, warnings, texts: texts.into_inner(), project })
 }
 
+/// Returns the project's name without loading the rest of it, which may need unset variables.
+///
+/// # Errors
+///
+/// Returns an error if a file is not valid YAML, or if the name is invalid.
+pub fn project_name(
+    files: Vec<SourceFile>,
+    options: &LoadOptions<'_>,
+    read: ReadFile<'_>,
+) -> Result<String, Errors> {
+    let mut loader = Loader::new(read);
+    let documents: Vec<_> =
+        files.into_iter().filter_map(|one| loader.parse(one)).flatten().collect();
+    let name = name::project_name(&documents, options, &mut loader.log);
+    loader.log.finish().map(|_| name.unwrap_or_default())
+}
+
 /// Returns the variables that the files reference, whether or not they are set.
 ///
 /// # Errors

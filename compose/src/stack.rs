@@ -57,6 +57,17 @@ impl Stack {
         self.project.environments.root.used()
     }
 
+    /// Sets `replicas_omitted` in the spec, which makes a deploy keep manual scaling.
+    pub fn mark_omitted_replicas(&mut self) {
+        let all = self.project.root.get("services");
+        for service in &mut self.spec.services {
+            let Some(node) = all.and_then(|all| all.get(&service.name)) else { continue };
+            let replicas = node.get("deploy").and_then(|deploy| deploy.get("replicas"));
+            let mut counts = node.get("scale").into_iter().chain(replicas);
+            service.replicas_omitted = Some(counts.all(|count| count.value == Value::Null));
+        }
+    }
+
     /// Returns the path of the first compose file, as specified by the user.
     #[must_use]
     pub fn first_file(&self) -> &str {
@@ -233,7 +244,11 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
             break;
         }
         let spec = service::read(&names, &key.name, node, log);
-        services.push(StackService { name: key.name.clone(), spec: Some(spec) });
+        services.push(StackService {
+            name: key.name.clone(),
+            spec: Some(spec),
+            replicas_omitted: None,
+        });
     }
     let all = project.root.get("services").unwrap_or(&project.root);
     if project.services().next().is_none() && all.value != Value::Invalid {

@@ -203,6 +203,7 @@ impl Api {
         transaction::commit_for(author, raft, self.store().await?, |store, context, changes| {
             let decided = decide(store, context, changes)?;
             self.authorize_changes(store, changes)?;
+            shoal_core::stack_history::drift::record_edits(store, author, context, changes);
             Ok(decided)
         })
         .await

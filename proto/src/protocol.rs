@@ -21,6 +21,8 @@ pub enum Feature {
     RunStates,
     /// Tokens store their dashboard sessions.
     TokenSessions,
+    /// Stacks record the changes made outside their files, and which files omit `replicas`.
+    StackDrift,
     /// Alerts keep the output of commands apart, and notifiers can ask for it.
     AlertDetails,
     /// Nodes can keep containers from cloud metadata services.
@@ -42,6 +44,7 @@ impl Feature {
             Self::Ownership
             | Self::RunStates
             | Self::TokenSessions
+            | Self::StackDrift
             | Self::AlertDetails
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses

@@ -12,6 +12,7 @@ mod requests;
 mod roles;
 mod round_trips;
 pub(crate) mod sessions;
+mod stack_drift;
 mod stack_history;
 mod stack_source;
 mod watch;

@@ -136,6 +136,20 @@ impl MountNotice {
     }
 }
 
+impl Event {
+    /// Returns whether the event needs the user's attention, unlike a routine note.
+    #[must_use]
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Self::Mounts { notice, .. } => matches!(notice, MountNotice::WritableCopy),
+            Self::Seeding { .. }
+            | Self::LocalImageKept { .. }
+            | Self::PullingPrivateImage { .. } => false,
+            _ => true,
+        }
+    }
+}
+
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -35,6 +35,7 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
         directory: dir.to_owned(),
         payload_files: payload_files.collect(),
         mounts: Vec::new(),
+        uploaded: false,
         builds: builds.collect(),
     }
 }

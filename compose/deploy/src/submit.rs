@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use shoal_compose::Stack;
+use shoal_proto::Feature;
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     DeployStackRequest, DeployStackResponse, GetDeployStateRequest, GetDeployStateResponse,
@@ -33,6 +34,10 @@ pub struct DeployOptions {
     /// Whether to store the user's registry credentials in the cluster, so that nodes can pull
     /// private images.
     pub send_credentials: bool,
+    /// Whether the project was uploaded, rather than read from its own files.
+    pub is_upload: bool,
+    /// Whether a plan includes environment values.
+    pub reveal: bool,
     /// The revision that the stack must be at, or 0 if the stack must not exist.
     pub expected_revision: Option<u64>,
 }
@@ -80,7 +85,7 @@ pub async fn deploy(
         prepare(client, source, stack, state, options, events).await?;
     if !mounts.seeds.is_empty() {
         // A volume pins its services, so it must be created where the scheduler would put them.
-        let nodes = simulate(client, stack, request.clone()).await?.volume_nodes;
+        let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
         for seed in &mounts.seeds {
             let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
             seed.import(client, source, stack, node, events).await?;
@@ -113,7 +118,7 @@ pub async fn plan(
 ) -> Result<StackPlan, DeployError> {
     let Prepared { request, mounts, .. } =
         prepare(client, source, stack, state, options, events).await?;
-    let planned = simulate(client, stack, request).await?;
+    let planned = simulate(client, stack, request, options.reveal).await?;
     mounts.notices.into_iter().for_each(events);
     Ok(planned.plan.unwrap_or_default())
 }
@@ -122,8 +127,10 @@ async fn simulate(
     client: &mut Client,
     stack: &Stack,
     request: DeployStackRequest,
+    reveal: bool,
 ) -> Result<PlanStackResponse, DeployError> {
-    let planned = client.stacks.plan_stack(PlanStackRequest { deploy: Some(request) }).await;
+    let planned =
+        client.stacks.plan_stack(PlanStackRequest { deploy: Some(request), reveal }).await;
     Ok(planned.map_err(|status| deploy_error(stack, status))?.into_inner())
 }
 
@@ -162,6 +169,10 @@ async fn prepare(
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
     let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
     stored.mounts = std::mem::take(&mut mounts.delivered);
+    if Feature::StackDrift.is_in(state.stack.cluster_protocol) {
+        stored.uploaded = options.is_upload;
+        stack.mark_omitted_replicas();
+    }
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),
         false => BTreeMap::new(),

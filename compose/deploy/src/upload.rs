@@ -60,11 +60,12 @@ impl Projects for ProjectService {
         request: Request<PlanProjectRequest>,
     ) -> Reply<PlanProjectResponse> {
         let mut client = Client::of_caller(&request)?;
-        let PlanProjectRequest { stack, project, options } = request.into_inner();
+        let PlanProjectRequest { stack, project, options, reveal } = request.into_inner();
         let (mut loader, notes) = (Loader::new(&self.admission, project).await?, Notes::default());
         let planned = async {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
-            let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
+            let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
+            let options = DeployOptions { reveal, ..options };
             let plan =
                 crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
             Ok::<_, DeployError>((plan, stack.warnings))
@@ -72,7 +73,7 @@ impl Projects for ProjectService {
         let planned = planned.await;
         Ok(Response::new(match planned {
             Ok((mut plan, warnings)) => {
-                plan.warnings.extend(notes.take());
+                notes.report(&mut plan.warnings, &mut plan.notes);
                 let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &warnings);
                 PlanProjectResponse { plan: Some(plan), diagnostics }
             }
@@ -90,11 +91,11 @@ impl Projects for ProjectService {
         let loaded = loader.load(&client, stack).await;
         let Loaded { upload, mut stack, state } =
             loaded.map_err(|error| to_status(&loader, error))?;
-        let (options, events) = (deploy_options(options, &state), |event| notes.add(&event));
+        let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
-        deployed.warnings.extend(notes.take());
+        notes.report(&mut deployed.warnings, &mut deployed.notes);
         let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &stack.warnings);
         Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
     }
@@ -112,23 +113,27 @@ fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> Deplo
         relocate_paths: false,
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,
+        is_upload: true,
+        reveal: false,
         // What the upload omits was taken from this revision.
         expected_revision: options.expected_revision.or(Some(state.stack.revision)),
     }
 }
 
-/// Collects events as the warnings of a response.
+/// Collects events as the warnings and notes of a response.
 #[derive(Default)]
-struct Notes(Mutex<Vec<String>>);
+struct Notes(Mutex<Vec<Event>>);
 
 impl Notes {
-    fn add(&self, event: &Event) {
-        let text = event.to_string().trim_start_matches("warning: ").to_owned();
-        self.0.lock().push(text);
+    fn add(&self, event: Event) {
+        self.0.lock().push(event);
     }
 
-    fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock())
+    fn report(&self, warnings: &mut Vec<String>, notes: &mut Vec<String>) {
+        for event in self.0.lock().drain(..) {
+            let text = event.to_string().trim_start_matches("warning: ").to_owned();
+            if event.is_warning() { warnings.push(text) } else { notes.push(text) }
+        }
     }
 }
 

@@ -6,8 +6,10 @@ mod scripts;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command, CommandFactory};
+use shoal_proto::v1::alerts_client::AlertsClient;
+use shoal_proto::v1::tokens_client::TokensClient;
 use shoal_proto::v1::{
-    ListConfigsRequest, ListContainersRequest, ListImagesRequest, ListNetworksRequest,
+    self, ListConfigsRequest, ListContainersRequest, ListImagesRequest, ListNetworksRequest,
     ListNodesRequest, ListSecretsRequest, ListServicesRequest, ListStacksRequest,
     ListVolumesRequest,
 };
@@ -26,6 +28,10 @@ const NETWORK_MODE: &str = "NETWORK MODE";
 const CONTAINER_PATH: &str = "CONTAINER:";
 /// Completion kind for the `SERVICE=` prefix of a replica count.
 const SERVICE_SCALE: &str = "SERVICE=";
+/// Prefix of the completion kind for snapshot IDs. The volume's name follows it.
+const SNAPSHOTS_OF: &str = "SNAPSHOTS OF ";
+/// Timeout for listing snapshots, for which a node must open the repository.
+const SNAPSHOT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Print completions for the last word.
 #[derive(Debug, Args)]
@@ -54,7 +60,9 @@ impl Complete {
         let mut words = match candidates(&Cli::command(), &typed) {
             Candidates::Words(words) => words,
             Candidates::Names(kind) => {
-                tokio::time::timeout(LOOKUP_TIMEOUT, names(connection, &kind))
+                let is_slow = kind.starts_with(SNAPSHOTS_OF);
+                let timeout = if is_slow { SNAPSHOT_LOOKUP_TIMEOUT } else { LOOKUP_TIMEOUT };
+                tokio::time::timeout(timeout, names(connection, &kind))
                     .await
                     .ok()
                     .and_then(Result::ok)
@@ -119,7 +127,7 @@ fn pending_option<'c>(root: &'c Command, command: &'c Command, word: &str) -> Op
 fn candidates(root: &Command, words: &[String]) -> Candidates {
     let Some((last, before)) = words.split_last() else { return Candidates::Files };
     let (mut command, mut path, mut positionals) = (root, Vec::new(), 0);
-    let mut option = None;
+    let (mut option, mut previous) = (None, "");
     for word in before {
         if option.take().is_some() {
             continue;
@@ -131,12 +139,18 @@ fn candidates(root: &Command, words: &[String]) -> Candidates {
             path.push(next.get_name());
         } else {
             positionals += 1;
+            previous = word.as_str();
         }
     }
     if let Some(option) = option {
         // `--name` needs a new name, so do not offer existing ones.
         let long = option.get_long().unwrap_or_default();
-        return if long == "name" { Candidates::Files } else { value(option, long) };
+        let placeholder = option.get_value_names().and_then(|names| names.first());
+        return match (value(option, long), placeholder) {
+            _ if long == "name" => Candidates::Files,
+            (Candidates::Files, Some(name)) if *name != "NAME" => value(option, name),
+            (found, _) => found,
+        };
     }
     let mut positional = command.get_positionals();
     let ends_options = command.get_positionals().any(Arg::is_trailing_var_arg_set);
@@ -160,6 +174,12 @@ fn candidates(root: &Command, words: &[String]) -> Candidates {
         arg.get_value_names().and_then(|names| names.get(positionals).or(names.first())),
     ) {
         (Some(&"create"), Some(name)) if *name != "IMAGE" => Candidates::Files,
+        (_, Some(name)) if *name == "SNAPSHOT" => {
+            Candidates::Names(format!("{SNAPSHOTS_OF}{previous}"))
+        }
+        (_, Some(name)) if *name == "HOST" && about == "ingress" => {
+            Candidates::Names("HOST".to_owned())
+        }
         (Some(&"cp"), _) => Candidates::Names(CONTAINER_PATH.to_owned()),
         (_, Some(name)) if *name == "COMMAND" => Candidates::Files,
         (_, Some(name)) if *name == "NAME" && about != "inspect" => {
@@ -186,6 +206,8 @@ fn value(arg: &Arg, name: &str) -> Candidates {
         "CONTAINER" | "SERVICE" | "STACK" | "NODE" | "NETWORK" | "VOLUME" | "IMAGE" | "NAME" => {
             Candidates::Names(kind.to_owned())
         }
+        "NOTIFIER" => Candidates::Names(kind.to_owned()),
+        "PASSWORD-SECRET" | "CREDENTIALS-SECRET" => Candidates::Names("SECRET".to_owned()),
         "VOLUMES-FROM" | "LINK" => Candidates::Names("CONTAINER".to_owned()),
         "SERVICE=REPLICA" => Candidates::Names(SERVICE_SCALE.to_owned()),
         "LIKE" => Candidates::Names("SERVICE".to_owned()),
@@ -205,6 +227,18 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
         return crate::host::contexts::names();
     }
     let mut client = connection.target()?.connect(ReadConsistency { stale: true }).await?;
+    if let Some(volume) = kind.strip_prefix(SNAPSHOTS_OF) {
+        let default_node =
+            client.control.get_info(v1::GetInfoRequest {}).await?.into_inner().node_id;
+        let source =
+            v1::BackupSource { volume: volume.to_owned(), default_node, ..Default::default() };
+        let found = client.control.list_volume_snapshots(source).await;
+        let found = found.into_iter().flat_map(|found| found.into_inner().snapshots);
+        return Ok(found
+            .map(|one| format!("{:.8}", one.id))
+            .chain(["latest".to_owned()])
+            .collect());
+    }
     // Ignore errors: a worker can list only its local objects.
     let mut known = async |kind: &str| list_names(&mut client, kind).await.unwrap_or_default();
     Ok(match kind {
@@ -278,6 +312,20 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
             let payload = found.into_iter().map(|one| one.payload.unwrap_or_default());
             payload.map(|one| one.spec.unwrap_or_default().name).collect()
         }
+        "TOKEN" => {
+            let mut tokens = TokensClient::new(client.transport());
+            let found = tokens.list_tokens(v1::ListTokensRequest {}).await?.into_inner();
+            found.tokens.into_iter().map(|one| one.name).collect()
+        }
+        "NOTIFIER" => {
+            let mut alerts = AlertsClient::new(client.transport());
+            let found = alerts.list_notifiers(v1::ListNotifiersRequest {}).await?.into_inner();
+            found.notifiers.into_iter().map(|one| one.name).collect()
+        }
+        "HOST" => {
+            let found = client.ingress.list_routes(v1::ListRoutesRequest::default()).await?;
+            found.into_inner().routes.into_iter().filter_map(|one| Some(one.route?.host)).collect()
+        }
         _ => Vec::new(),
     })
 }
@@ -330,6 +378,12 @@ mod tests {
             ("network connect ", "NETWORK"),
             ("network connect net ", "CONTAINER"),
             ("inspect ", "NAME"),
+            ("stack ps ", "STACK"),
+            ("token revoke ", "TOKEN"),
+            ("notify test ", "NOTIFIER"),
+            ("ingress renew ", "HOST"),
+            ("volume move data --to ", "NODE"),
+            ("volume restore data --node a ", "SNAPSHOTS OF data"),
         ] {
             assert_eq!(at(line), Candidates::Names(kind.to_owned()), "{line}");
         }

@@ -149,17 +149,27 @@ async fn join_token(client: &mut Client, command: JoinToken) -> anyhow::Result<(
     if quiet {
         return output::line(response.token);
     }
-    output::line(format!(
-        "To add a {role} to this cluster, run the following command on the new host as root:"
-    ))?;
-    output::line("")?;
-    let addresses = response.addresses.join(",");
-    output::line(format!("    agent --join {addresses} --token {}", response.token))?;
-    output::line("")?;
-    output::line(
-        "With sudo, omit --token and paste the token at the prompt: other users can see sudo's \
-         arguments.",
-    )
+    let (token, addresses) = (response.token, response.addresses);
+    let flag = if role == NodeRole::Manager { " --role manager" } else { "" };
+    output::lines(&format!(
+        "\
+To install Shoal on a new host over SSH and add it as a {role}, run:
+
+    ctl node add{flag} USER@HOST
+
+If Shoal is installed there, add these lines to /etc/shoal/agent.toml and run
+\"systemctl enable --now shoal\":
+
+    join = {addresses:?}
+    token = {token:?}
+
+Without systemd, run the agent in the foreground as root:
+
+    agent --join {} --token {token}
+
+With sudo, omit --token and paste the token at the prompt: other users can see sudo's arguments.",
+        addresses.join(",")
+    ))
 }
 
 async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {

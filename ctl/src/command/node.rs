@@ -285,7 +285,8 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     nodes.sort_by_cached_key(|node| node.spec.as_ref().map(|spec| natural_key(&spec.name)));
     let current_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &current_id)).collect();
-    args.ids.print(TABLE, &rows, &nodes)?;
+    let optional = ["Identity", "Reserved", "Free", "EngineVersion"];
+    args.ids.print_fitted(TABLE, &optional, &rows, &nodes)?;
     Ok(ExitCode::SUCCESS)
 }
 

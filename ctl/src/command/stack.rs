@@ -69,21 +69,21 @@ pub(crate) enum Command {
     Push(push::Push),
     /// Print the merged and resolved compose file (works without an agent)
     Config(config::Config),
-    /// List stacks
+    /// List stacks with their state, and the changes that a deploy would undo
     #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// List the current and past tasks in a stack
     #[command(after_help = tasks::STACK_PS_EXAMPLES)]
     Ps {
-        /// Stack name
-        stack: String,
+        #[command(flatten)]
+        stack: files::StackName,
         #[command(flatten)]
         listing: TaskListing,
     },
     /// List a stack's services
     Services {
-        /// Stack name
-        stack: String,
+        #[command(flatten)]
+        stack: files::StackName,
         #[command(flatten)]
         args: service::Ls,
     },
@@ -96,8 +96,8 @@ pub(crate) enum Command {
     },
     /// Fetch the logs of all tasks in a stack
     Logs {
-        /// Stack name
-        stack: String,
+        #[command(flatten)]
+        stack: files::StackName,
         #[command(flatten)]
         args: LogArgs,
     },
@@ -157,10 +157,12 @@ pub(super) async fn run(
         Command::Config(_) => Ok(ExitCode::SUCCESS),
         Command::Ls(ids) => ls(client, &ids).await,
         Command::Ps { stack, listing } => {
+            let stack = stack.resolve()?;
             let request = ListTasksRequest { stack, ..ListTasksRequest::default() };
             tasks::list(client, vec![request], &listing).await
         }
         Command::Services { stack, args } => {
+            let stack = stack.resolve()?;
             let request = ListServicesRequest { stack: stack.clone(), ..Default::default() };
             match service::ls(client, request, &args).await {
                 Err(error) if is_missing(&error) => {
@@ -174,6 +176,7 @@ pub(super) async fn run(
             args.show_services(client, stack.unwrap_or_default()).await
         }
         Command::Logs { stack, args } => {
+            let stack = stack.resolve()?;
             logs::show(client, LogsRequest { stack, ..LogsRequest::default() }, &args).await
         }
         Command::Rm { stacks, detach, volumes, force } => {
@@ -191,10 +194,9 @@ async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     stacks.sort_by_cached_key(|summary| natural_key(&row(summary).cell("Name")));
     let rows: Vec<Row> = stacks.iter().map(row).collect();
     let mut shown = TABLE.shown.to_vec();
-    if rows.iter().any(|row| !row.cell("Reserved").is_empty()) {
-        shown.push("Reserved");
-    }
-    ids.print(Table { shown: &shown, ..TABLE }, &rows, &stacks)?;
+    let is_used = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
+    shown.extend(["Drift", "Reserved"].into_iter().filter(is_used));
+    ids.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -205,6 +207,7 @@ const TABLE: Table<'_> = Table {
         ("Tasks", "TASKS"),
         ("Revision", "REVISION"),
         ("State", "STATE"),
+        ("Drift", "DRIFT"),
         ("Reserved", "RESERVED"),
     ],
     shown: &["Name", "Services", "Tasks", "Revision", "State"],
@@ -214,20 +217,31 @@ fn row(summary: &StackSummary) -> Row {
     let stack = summary.stack.clone().unwrap_or_default();
     let name = stack.spec.unwrap_or_default().name;
     let tasks = summary.tasks.unwrap_or_default();
+    let drift: Vec<&str> = summary.drift.iter().map(|one| one.description.as_str()).collect();
     let fields = object! {
         "Name": &name,
         "Services": summary.services.to_string(),
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
-        "State": match summary.stopped_services {
-            _ if stack.removing => "removing",
-            0 => "",
-            stopped if stopped == summary.services => "stopped",
-            _ => "partly stopped",
-        },
+        "State": state(summary),
+        "Drift": drift.join("; "),
         "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
     };
     Row::new(name, fields)
+}
+
+fn state(summary: &StackSummary) -> String {
+    let tasks = summary.tasks.unwrap_or_default();
+    match summary.unhealthy_services {
+        _ if summary.stack.as_ref().is_some_and(|stack| stack.removing) => "removing".to_owned(),
+        count @ 1.. => format!("{count} unhealthy"),
+        0 if summary.stopped_services >= summary.services.max(1) => "stopped".to_owned(),
+        0 if summary.stopped_services > 0 => "partly stopped".to_owned(),
+        // Release 0.1 does not count unhealthy services.
+        0 if tasks.running < tasks.desired => "pending".to_owned(),
+        0 if tasks.running == 0 => "idle".to_owned(),
+        0 => "running".to_owned(),
+    }
 }
 
 fn is_missing(error: &anyhow::Error) -> bool {

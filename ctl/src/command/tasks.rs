@@ -133,7 +133,11 @@ impl TaskList {
             last = name;
             rows.push(row(task, shown, &node, listing.no_trunc));
         }
-        listing.ids.print(TABLE, &rows, &self.tasks)?;
+        let optional = ["ID", "DesiredState", "Image"];
+        match listing.no_trunc {
+            true => listing.ids.print(TABLE, &rows, &self.tasks)?,
+            false => listing.ids.print_fitted(TABLE, &optional, &rows, &self.tasks)?,
+        }
         if !listing.ids.quiet && matches!(listing.ids.listing.format, Format::Table) {
             self.notes.iter().for_each(output::note);
         }

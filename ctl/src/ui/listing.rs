@@ -1,5 +1,7 @@
 //! Prints lists as a table, as JSON or through a template, using Docker's field names.
 
+mod fit;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -179,6 +181,23 @@ fn render(template: &Template, value: &Value) -> anyhow::Result<String> {
 }
 
 impl ListArgs {
+    /// Prints like [`Self::print`], but fits the default table to the terminal. The `optional`
+    /// fields are omitted in their order, as far as necessary.
+    pub(crate) fn print_fitted<'a, M: Message + Name + 'a>(
+        &self,
+        table: Table<'_>,
+        optional: &[&str],
+        rows: &[Row],
+        messages: impl IntoIterator<Item = &'a M>,
+    ) -> anyhow::Result<()> {
+        let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| size.ws_col);
+        if width == 0 || self.quiet || !matches!(self.listing.format, Format::Table) {
+            return self.print(table, rows, messages);
+        }
+        let (heads, lines) = fit::fit(table, optional, rows, width.into());
+        output::table(&heads, &lines)
+    }
+
     /// Prints only the IDs with `--quiet`; otherwise calls [`Listing::print`].
     pub(crate) fn print<'a, M: Message + Name + 'a>(
         &self,

@@ -198,7 +198,7 @@ pub(crate) fn columns(lines: &[String]) -> anyhow::Result<()> {
     self::lines(render(&[], &rows).trim_end_matches('\n'))
 }
 
-fn render(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(super) fn render(head: &[&str], rows: &[Vec<String>]) -> String {
     let head = head.iter().map(|&cell| cell.to_owned()).collect();
     let rows = rows.iter().map(|row| row.iter().map(sanitize).collect());
     let rows: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
@@ -225,9 +225,9 @@ fn render(head: &[&str], rows: &[Vec<String>]) -> String {
 }
 
 /// Number of spaces after a column's widest cell.
-const GAP: usize = 3;
+pub(super) const GAP: usize = 3;
 /// Minimum column width, including the gap.
-const MIN_COLUMN_WIDTH: usize = 10;
+pub(super) const MIN_COLUMN_WIDTH: usize = 10;
 /// Cells wider than this do not widen their column. An image controls both cell width and row
 /// count, so padding could be quadratic.
 const MAX_COLUMN_WIDTH: usize = 1000;

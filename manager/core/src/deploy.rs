@@ -5,6 +5,7 @@ mod conflicts;
 mod error;
 mod implicit_stack;
 mod label;
+mod manual_scale;
 mod network_attachments;
 mod network_mode;
 mod rename;

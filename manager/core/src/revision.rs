@@ -291,6 +291,14 @@ fn without_replicas(spec: &ServiceSpec) -> ServiceSpec {
     spec
 }
 
+/// Returns the replica count of a replicated service that is not a job.
+pub(crate) fn replicas(spec: &ServiceSpec) -> Option<u64> {
+    match spec.mode?.mode? {
+        Mode::Replicated(mode) => Some(mode.replicas),
+        _ => None,
+    }
+}
+
 pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) {
     let mode = spec.mode.as_mut().and_then(|mode| mode.mode.as_mut());
     match mode {

@@ -5,6 +5,7 @@
 //! change set that is never committed.
 
 mod diff;
+pub mod drift;
 mod fields;
 mod plan;
 mod snapshot;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use prost::Message;
 use shoal_proto::v1::{Author, ComposeProject, ObjectDiff, StackSource, StackSpec, UpdateState};
 
-pub use plan::plan;
+pub use plan::{PlanOptions, plan};
 
 use crate::clock_random::Context;
 use crate::deploy::{DeployError, DeploySummary, deploy_stack};
@@ -63,7 +64,10 @@ pub fn record(
     let mut added = Vec::new();
     // Without this revision, undoing the deploy would also undo earlier updates of single services.
     if let Some(old) = old.filter(|_| is_changed && !before.services.is_empty())
-        && last.is_none_or(|last| snapshot::has_drifted(&last.snapshot, &before))
+        && last.is_none_or(|last| {
+            snapshot::has_drifted(&last.snapshot, &before)
+                || snapshot::undoes_scale(&last.snapshot, &before, &after)
+        })
     {
         let source = last.and_then(|last| last.source.as_ref());
         let origin = if cause.after_failure { FAILED_ORIGIN } else { "changed between deploys" };
@@ -76,7 +80,7 @@ pub fn record(
     let equal = last.filter(|last| {
         !is_changed
             && last.id.number == number
-            && diff::is_empty(&last.snapshot, &after)
+            && snapshot::is_equivalent(&last.snapshot, &after)
             && (cause.source.is_none() || project(cause.source) == project(last.source.as_ref()))
     });
     match equal {
@@ -169,12 +173,13 @@ pub fn roll_back(
     Ok(summary)
 }
 
-/// Returns the differences between two revisions. `None` stands for an empty stack.
+/// Returns the differences between two revisions. `None` stands for an empty stack. `reveal`
+/// includes environment values.
 #[must_use]
-pub fn compare(old: Option<&StackRevision>, new: &StackRevision) -> Vec<ObjectDiff> {
+pub fn compare(old: Option<&StackRevision>, new: &StackRevision, reveal: bool) -> Vec<ObjectDiff> {
     let empty = StackSpec::default();
     let sources = [old.and_then(|old| old.source.as_ref()), new.source.as_ref()];
-    diff::between(old.map_or(&empty, |old| &old.snapshot), &new.snapshot, sources)
+    diff::between(old.map_or(&empty, |old| &old.snapshot), &new.snapshot, sources, reveal)
 }
 
 fn project(source: Option<&StackSource>) -> Option<&ComposeProject> {
@@ -204,6 +209,7 @@ fn revision(
         undeclared: undeclared.map(str::to_owned).collect(),
         source: cause.source.cloned(),
         author: cause.author.cloned(),
+        edits: Default::default(),
         origin: cause.origin.to_owned(),
         description: diff::describe(before, after),
     }

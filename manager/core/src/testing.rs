@@ -293,7 +293,7 @@ pub(crate) fn stack_spec(name: &str, services: &[&str]) -> StackSpec {
         let network_id = "net".to_owned();
         spec.task.get_or_insert_default().networks =
             vec![NetworkAttachmentSpec { network_id, ..NetworkAttachmentSpec::default() }];
-        StackService { name: (*service).to_owned(), spec: Some(spec) }
+        StackService { name: (*service).to_owned(), spec: Some(spec), replicas_omitted: None }
     };
     let net = NetworkSpec { name: format!("{name}_net"), ..NetworkSpec::default() };
     StackSpec {

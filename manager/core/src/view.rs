@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 
 use crate::lookup::{self, LookupError};
 use crate::orchestrator::counts;
+use crate::stack_history::drift;
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task};
 use crate::{scheduler, secrets_configs};
 
@@ -86,19 +87,38 @@ pub fn service_summary(store: &Store, service: &Service) -> ServiceSummary {
     ServiceSummary { service: Some(shown), counts: Some(counts(store, service)) }
 }
 
-/// Converts a stack, adding its service and task counts.
+/// Returns a test for whether a service has all of its tasks and no alert.
+pub fn service_health(store: &Store) -> impl Fn(&Service) -> bool {
+    let affected: BTreeSet<&str> = store.alerts().map(|alert| alert.subject.id.as_str()).collect();
+    move |service| {
+        let tasks = counts(store, service);
+        !affected.contains(service.id.to_string().as_str())
+            && (service.is_job() || tasks.running >= tasks.desired)
+    }
+}
+
+/// Converts a stack, adding its service and task counts and its drift.
 #[must_use]
 pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
+    let (is_healthy, mut unhealthy_services) = (service_health(store), 0);
     let mut tasks = ServiceCounts::default();
     let (mut services, mut stopped_services) = (0, 0);
     for service in store.stack_services(stack.id) {
         let counts = counts(store, service);
+        unhealthy_services += u64::from(!service.is_stopped() && !is_healthy(service));
         tasks.running += counts.running;
         tasks.desired += counts.desired;
         services += 1;
         stopped_services += u64::from(service.is_stopped());
     }
-    StackSummary { stack: Some(stack.into()), services, stopped_services, tasks: Some(tasks) }
+    StackSummary {
+        stack: Some(stack.into()),
+        services,
+        stopped_services,
+        tasks: Some(tasks),
+        drift: drift::of(store, stack),
+        unhealthy_services,
+    }
 }
 
 /// Converts the latest version of a payload, adding its users and leaving out its data.

@@ -8,8 +8,7 @@ use std::time::SystemTime;
 use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::lookup::LookupError;
-use shoal_core::orchestrator::counts;
-use shoal_core::store::{Alert, Node, Notifier, Object, Service, Store};
+use shoal_core::store::{Alert, Node, Notifier, Object, Store};
 use shoal_proto::StatusExt;
 use shoal_proto::v1::alerts_server::Alerts;
 use shoal_proto::v1::{
@@ -113,21 +112,17 @@ impl Alerts for Api {
 fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusResponse {
     let mut alerts: Vec<&Alert> = store.alerts().map(Arc::as_ref).collect();
     alerts.sort_by_key(|alert| (Reverse(alert.severity), alert.meta.created_version));
-    let affected: BTreeSet<&str> = alerts.iter().map(|alert| alert.subject.id.as_str()).collect();
     let is_ready = |node: &Arc<Node>| node.is_connected();
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
-    let is_healthy = |service: &Arc<Service>| {
-        let tasks = counts(store, service);
-        !affected.contains(service.id.to_string().as_str())
-            && (service.is_job() || tasks.running >= tasks.desired)
-    };
+    let started = store.services().map(Arc::as_ref).filter(|one| !one.is_stopped());
+    let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
         versions: Some(shoal_core::upgrade::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
-        services: Some(count(store.services().filter(|one| !one.is_stopped()).map(is_healthy))),
+        services: Some(count(started.map(is_healthy))),
         stopped_services: store.services().map(|service| u32::from(service.is_stopped())).sum(),
         notes: shoal_core::orchestrator::single_node_notes(store),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),

@@ -57,7 +57,7 @@ impl Stacks for Api {
         request: Request<GetStackRevisionRequest>,
     ) -> Reply<GetStackRevisionResponse> {
         let store = self.store_for(&request).await?;
-        let GetStackRevisionRequest { stack, revision, compare_to } = request.into_inner();
+        let GetStackRevisionRequest { stack, revision, compare_to, reveal } = request.into_inner();
         let stack = lookup::stack(&store, &stack).map_err(not_found)?;
         let number = if revision == 0 { stack.revision } else { revision };
         let new = Arc::clone(find_revision(&store, stack, number)?);
@@ -68,7 +68,7 @@ impl Stacks for Api {
         let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
             revision: Some(summary(&store, &new)),
             project: new.source.as_ref().and_then(|source| source.project.clone()),
-            changes: stack_history::compare(old.as_deref(), &new),
+            changes: stack_history::compare(old.as_deref(), &new, reveal),
             compared_to: old.map_or(0, |old| old.id.number),
         });
         compared
@@ -78,8 +78,9 @@ impl Stacks for Api {
     }
 
     async fn plan_stack(&self, request: Request<PlanStackRequest>) -> Reply<PlanStackResponse> {
-        let deploy = Box::new(request.into_inner().deploy.unwrap_or_default());
-        self.plan_stack_change(StackChange::Deploy(deploy)).await.map(Response::new)
+        let PlanStackRequest { deploy, reveal } = request.into_inner();
+        let deploy = Box::new(deploy.unwrap_or_default());
+        self.plan_stack_change(StackChange::Deploy(deploy), reveal).await.map(Response::new)
     }
 
     async fn rollback_stack(
@@ -135,6 +136,7 @@ fn summary(store: &Store, revision: &StackRevision) -> StackRevisionSummary {
         origin: revision.origin.clone(),
         description: revision.description.clone(),
         current: store.stack(revision.id.stack).is_some_and(|stack| stack.revision == number),
+        uploaded: revision.source.as_ref().is_some_and(|source| source.uploaded),
         has_source: revision.source.as_ref().is_some_and(|source| source.project.is_some()),
     }
 }
@@ -150,12 +152,18 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     // The response is not redacted, and another stack's operation can include its dump command.
     let volumes =
         records.map(|volume| ClusterVolume { operation: None, ..(&**volume).into() }).collect();
+    let cluster_protocol = shoal_core::upgrade::cluster_protocol(store);
     let Some(stack) = store.stack_by_name(name) else {
-        return GetDeployStateResponse { volumes, ..GetDeployStateResponse::default() };
+        return GetDeployStateResponse {
+            volumes,
+            cluster_protocol,
+            ..GetDeployStateResponse::default()
+        };
     };
     let source = store.stack_revisions(stack.id).next_back().and_then(|last| last.source.clone());
     GetDeployStateResponse {
         revision: stack.revision,
+        cluster_protocol,
         source_id: stack.spec.source.clone(),
         source: source.map(|source| StackSource { project: None, ..source }),
         services: store.stack_services(stack.id).map(|service| (*service.spec).clone()).collect(),

@@ -6,9 +6,11 @@ use std::time::SystemTime;
 use shoal_core::clock_random::Context;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
-use shoal_core::stack_history::{self, Cause};
+use shoal_core::stack_history::{self, Cause, PlanOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
+use shoal_core::upgrade::cluster_protocol;
 use shoal_core::{deploy, lookup};
+use shoal_proto::Feature;
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse, StackSource,
@@ -43,6 +45,13 @@ impl StackChange {
         match self {
             Self::Deploy(request) => request.source.as_ref(),
             Self::Rollback { target, .. } => target.source.as_ref(),
+        }
+    }
+
+    fn restored(&self) -> Option<&StackRevision> {
+        match self {
+            Self::Deploy(_) => None,
+            Self::Rollback { target, .. } => Some(target),
         }
     }
 
@@ -84,6 +93,13 @@ fn decide_deploy(
     changes: &mut Changes,
 ) -> Result<DeploySummary, Status> {
     let spec = request.spec.as_ref().ok_or_else(|| Status::invalid_argument("spec is required"))?;
+    let tracks_drift = spec.services.iter().any(|service| service.replicas_omitted.is_some())
+        || request.source.as_ref().is_some_and(|source| source.uploaded);
+    if tracks_drift && !Feature::StackDrift.is_in(cluster_protocol(store)) {
+        return Err(Status::failed_precondition(
+            "cannot use replicas_omitted or uploaded until all managers are upgraded",
+        ));
+    }
     let options = WriterOptions {
         replicas: request.volume_replicas(),
         relocate_paths: request.relocate_paths,
@@ -153,6 +169,7 @@ fn response(
         updated: summary.updated,
         removed: summary.removed,
         warnings: summary.warnings,
+        notes: summary.notes,
         orphaned_services: summary.orphaned,
         renamed: renamed.collect(),
         previous_revision: undo.unwrap_or(0),
@@ -195,7 +212,7 @@ impl Api {
             after_failure: request.after_failure,
         };
         let (plan, deployed) = match request.dry_run {
-            true => (self.plan_stack_change(change).await?.plan, None),
+            true => (self.plan_stack_change(change, request.reveal).await?.plan, None),
             false => (None, Some(self.commit_stack(change).await?)),
         };
         Ok(RollbackStackResponse { restored_revision: number, deployed, plan })
@@ -211,8 +228,17 @@ impl Api {
             after_failure,
         };
         let committed = self.change(|store, context, changes| {
-            let summary = change.decide(store, context, changes)?;
+            let mut summary = change.decide(store, context, changes)?;
             let undo = stack_history::record(store, change.stack(), cause, context, changes);
+            let undone = drift::record_deploy(
+                store,
+                change.stack(),
+                change.restored(),
+                cause,
+                context,
+                changes,
+            );
+            summary.warnings.splice(..0, undone.map_err(conflict_status)?);
             Ok((summary, undo.map_err(conflict_status)?))
         });
         let ((summary, undo), store) = committed.await?;
@@ -222,6 +248,7 @@ impl Api {
     pub(super) async fn plan_stack_change(
         &self,
         change: StackChange,
+        reveal: bool,
     ) -> Result<PlanStackResponse, Status> {
         let permit = PLANS.acquire().await;
         let (api, store) = (self.clone(), self.store().await?);
@@ -231,7 +258,9 @@ impl Api {
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let summary = change.decide(&store, context, &mut changes)?;
             api.authorize_changes(&store, &mut changes)?;
-            stack_history::plan(&store, change.stack(), change.source(), summary, context, &changes)
+            let is_rollback = change.restored().is_some();
+            let options = PlanOptions { source: change.source(), is_rollback, reveal };
+            stack_history::plan(&store, change.stack(), options, summary, context, &changes)
                 .map_err(conflict_status)
         });
         planned.await.map_err(|_| Status::unavailable("the manager is shutting down"))?

@@ -398,7 +398,7 @@ fn spec(stack: &str, choice: &mut Rng) -> StackSpec {
             schedule,
             ..ServiceSpec::default()
         };
-        StackService { name, spec: Some(spec) }
+        StackService { name, spec: Some(spec), replicas_omitted: None }
     };
     let count = 1 + choice.below(2);
     let net = NetworkSpec { name: format!("{stack}_net"), ..NetworkSpec::default() };

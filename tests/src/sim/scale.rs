@@ -145,7 +145,7 @@ pub(super) fn stack(number: u64, services: u64, replicas: u64) -> StackSpec {
             }],
             ..ServiceSpec::default()
         };
-        StackService { name: format!("web{index}"), spec: Some(spec) }
+        StackService { name: format!("web{index}"), spec: Some(spec), replicas_omitted: None }
     };
     StackSpec {
         services: (0..services).map(service).collect(),

@@ -73,6 +73,7 @@ fn files_and_dumps_are_restored_and_failures_are_reported() {
     let files = ctl(&agent, 0, "volume backup app_data").stdout;
     in_volume(&agent, "echo newer >a; touch d");
     assert_fails(&agent, "volume restore app_data", "--force");
+    assert_fails(&agent, "volume restore app_data", " was taken ");
     ctl(&agent, 0, "volume restore app_data --force");
     assert_eq!(in_volume(&agent, describe), saved);
     let volumes = fs::read_dir(agent.dir().join("data/volumes")).unwrap();

@@ -47,7 +47,7 @@ async fn unedited_source(client: &mut Client, stack: &str) -> ComposeProject {
     let request = GetStackRevisionRequest { stack: stack.into(), ..Default::default() };
     let project = client.stacks.get_stack_revision(request).await.unwrap().into_inner().project;
     let request =
-        PlanProjectRequest { stack: stack.into(), project: project.clone(), options: None };
+        PlanProjectRequest { stack: stack.into(), project: project.clone(), ..Default::default() };
     let planned = ProjectsClient::new(client.transport()).plan_project(request).await.unwrap();
     assert!(
         planned.get_ref().plan.as_ref().is_some_and(|plan| plan.changes.is_empty()),
@@ -201,7 +201,7 @@ fn upload_is_confined_to_its_own_files_and_limits() {
                 Code::PermissionDenied,
             ),
         ] {
-            let request = PlanProjectRequest { stack: name.into(), project, options: None };
+            let request = PlanProjectRequest { stack: name.into(), project, ..Default::default() };
             let status = projects.plan_project(request).await.unwrap_err();
             assert_eq!(status.code(), code, "{status}");
         }

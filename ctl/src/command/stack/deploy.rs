@@ -143,6 +143,8 @@ impl Deploy {
             relocate_paths: self.relocate_paths,
             volume_replicas: self.volume_replicas.choice(),
             send_credentials: self.with_registry_auth,
+            is_upload: false,
+            reveal: false,
             expected_revision: self.expected_revision,
         };
         stack.spec.source = source.source(client.is_remote)?;
@@ -252,6 +254,7 @@ async fn undo(
         revision,
         expected_revision: deployed.stack.as_ref().map(|stack| stack.revision),
         dry_run: false,
+        reveal: false,
         after_failure: true,
     };
     match wait.roll_back(client, request).await? {

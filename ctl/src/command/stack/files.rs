@@ -31,7 +31,7 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Files {
     /// Compose file, or - for STDIN; repeat to merge files [default: COMPOSE_FILE, or compose.yaml
     /// and compose.override.yaml in the current or a parent directory]
@@ -58,6 +58,38 @@ impl Files {
         self.file.is_empty()
     }
 }
+
+/// A stack name that defaults to the name that `ctl stack deploy` would use.
+#[derive(Debug, Args)]
+pub(crate) struct StackName {
+    /// Stack name [default: the project in the current directory]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    stack: Option<String>,
+}
+
+impl StackName {
+    /// Returns the given name, or reads it from the project.
+    pub(super) fn resolve(&self) -> anyhow::Result<String> {
+        let variable = || std::env::var("COMPOSE_PROJECT_NAME").ok().filter(|one| !one.is_empty());
+        if let Some(name) = self.stack.clone().or_else(variable) {
+            return Ok(name);
+        }
+        let project = match Files::default().open() {
+            Err(error) if error.is::<NoComposeFile>() => {
+                bail!(
+                    "no stack name given; name a stack, or run the command in its project directory"
+                )
+            }
+            opened => opened?,
+        };
+        let (files, options) = (project.sources.clone(), project.options(None));
+        Ok(shoal_compose::project_name(files, &options, &project.reader())?)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("no compose file found in this directory or its parents; specify one with -f FILE")]
+struct NoComposeFile;
 
 /// A parsed stack and the project that it was loaded from.
 pub(crate) struct LoadedStack {
@@ -251,7 +283,7 @@ fn discover_files(cwd: &Path, environment: &Variables) -> anyhow::Result<Vec<Pat
         let files = [Some(file), first_existing(dir, &OVERRIDES)];
         return Ok(files.into_iter().flatten().map(short).collect());
     }
-    bail!("no compose file found in this directory or its parents; specify one with -f FILE")
+    Err(NoComposeFile.into())
 }
 
 /// Returns the first of `names` that exists, and warns about any others.

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
 use shoal_docker::object;
 use shoal_proto::v1::{
@@ -33,15 +32,17 @@ const TABLE: Table<'_> = Table {
     after_help = "Examples:\n  ctl stack history shop\n  ctl stack history shop --revision 3\n  ctl stack history shop --source"
 )]
 pub(crate) struct History {
-    /// Stack name
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
-    stack: String,
+    #[command(flatten)]
+    stack: super::files::StackName,
     /// Show the changes that this revision made
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..), conflicts_with_all = ["format", "quiet"])]
     revision: Option<u64>,
     /// Print the compose files of the latest revision, or of --revision
     #[arg(long, conflicts_with_all = ["format", "quiet"])]
     source: bool,
+    /// Show environment values in the changes
+    #[arg(long, requires = "revision")]
+    reveal: bool,
     #[command(flatten)]
     list: ListArgs,
 }
@@ -51,7 +52,7 @@ impl History {
         if self.source || self.revision.is_some() {
             return self.show(client).await.map(|()| ExitCode::SUCCESS);
         }
-        let request = ListStackRevisionsRequest { stack: self.stack, limit: 0 };
+        let request = ListStackRevisionsRequest { stack: self.stack.resolve()?, limit: 0 };
         let mut revisions =
             client.stacks.list_stack_revisions(request).await?.into_inner().revisions;
         revisions.reverse();
@@ -62,9 +63,10 @@ impl History {
 
     async fn show(self, client: &mut Client) -> anyhow::Result<()> {
         let request = GetStackRevisionRequest {
-            stack: self.stack,
+            stack: self.stack.resolve()?,
             revision: self.revision.unwrap_or(0),
             compare_to: 0,
+            reveal: self.reveal,
         };
         let found = client.stacks.get_stack_revision(request).await?.into_inner();
         if !self.source {
@@ -112,6 +114,9 @@ pub(crate) struct Rollback {
     /// Show what would change, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Show environment values in the changes
+    #[arg(long, requires = "dry_run")]
+    reveal: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -122,6 +127,7 @@ impl Rollback {
             stack: self.stack,
             revision: self.to.unwrap_or(0),
             dry_run: self.dry_run,
+            reveal: self.reveal,
             ..RollbackStackRequest::default()
         };
         if !self.dry_run {

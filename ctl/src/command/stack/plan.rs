@@ -24,7 +24,7 @@ const YELLOW: u8 = 33;
 /// Show what a deploy would change, without changing anything.
 ///
 /// Takes the arguments of deploy. Images are built to see whether they have changed, but are not
-/// tagged. Secrets and environment values are hidden.
+/// tagged. Secrets are always hidden, and environment values unless you pass --reveal.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl stack plan -f app.yml shop\n  ctl stack plan --exit-code --format json"
@@ -38,6 +38,9 @@ pub(crate) struct Plan {
     /// Exit with status 2 if there are changes
     #[arg(long)]
     exit_code: bool,
+    /// Show environment values in the changes
+    #[arg(long)]
+    reveal: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -52,11 +55,12 @@ impl Plan {
         client: &mut Client,
         mut loaded: LoadedStack,
     ) -> anyhow::Result<ExitCode> {
-        let (state, options) =
+        let (state, mut options) =
             match self.deploy.prepare(client, &mut loaded, Tagging::Untagged).await? {
                 ControlFlow::Continue(prepared) => prepared,
                 ControlFlow::Break(code) => return Ok(code),
             };
+        options.reveal = self.reveal;
         let LoadedStack { source, mut stack } = loaded;
         let plan =
             shoal_deploy::plan(client, &source, &mut stack, &state, options, &output::note).await;
@@ -72,6 +76,7 @@ impl Plan {
 
 pub(super) fn print_plan(plan: &StackPlan) -> anyhow::Result<()> {
     output::warnings(&plan.warnings);
+    plan.notes.iter().for_each(output::note);
     print_diff(&plan.changes)?;
     if !plan.tasks.is_empty() {
         output::line("Tasks:")?;
@@ -109,8 +114,9 @@ pub(super) fn print_diff(changes: &[ObjectDiff]) -> anyhow::Result<()> {
             _ => (YELLOW, '~', ""),
         };
         colored_line(color, format!("{sign} {} {}{remark}", object.kind, object.name))?;
-        for FieldDiff { path, before, after } in &object.fields {
-            match (before, after) {
+        for FieldDiff { path, before, after, revealed_before, revealed_after } in &object.fields {
+            let before = revealed_before.as_ref().or(before.as_ref());
+            match (before, revealed_after.as_ref().or(after.as_ref())) {
                 (Some(old), Some(new)) => {
                     colored_line(YELLOW, format!("    ~ {path}: {old} -> {new}"))?
                 }
@@ -119,6 +125,15 @@ pub(super) fn print_diff(changes: &[ObjectDiff]) -> anyhow::Result<()> {
                 (None, None) => {}
             }
         }
+    }
+    let mut fields = changes.iter().flat_map(|object| &object.fields);
+    let is_hidden = |field: &FieldDiff| {
+        field.path.starts_with("environment.")
+            && field.revealed_before.is_none()
+            && field.revealed_after.is_none()
+    };
+    if fields.any(is_hidden) {
+        output::note("Use --reveal to show environment values.");
     }
     if changes.is_empty() { Ok(()) } else { output::line("") }
 }

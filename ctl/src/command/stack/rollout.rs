@@ -65,6 +65,7 @@ impl WaitArgs {
 
 pub(super) fn print_changes(deployed: &DeployStackResponse) -> anyhow::Result<()> {
     output::warnings(&deployed.warnings);
+    deployed.notes.iter().for_each(output::note);
     for (verb, services) in [
         ("Creating", &deployed.created),
         ("Updating", &deployed.updated),

@@ -152,7 +152,7 @@ pub(super) async fn snapshots(client: &mut Client, args: Snapshots) -> anyhow::R
 
 pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Result<ExitCode> {
     let name = args.name.unwrap_or_else(|| args.source.volume.clone());
-    let request = RestoreVolumeRequest {
+    let mut request = RestoreVolumeRequest {
         source: Some(args.source.source(client, args.node).await?),
         snapshot: if args.snapshot == "latest" { String::new() } else { args.snapshot },
         name: name.clone(),
@@ -160,6 +160,15 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     };
     let started = match client.control.restore_volume(request.clone()).await {
         Err(status) if status.code() == Code::AlreadyExists => {
+            if !args.force {
+                let source = request.source.clone().unwrap_or_default();
+                let all =
+                    client.control.list_volume_snapshots(source).await?.into_inner().snapshots;
+                let snapshot = select(&all, &request.snapshot, &args.source.volume)?;
+                output::note(describe(snapshot));
+                // A backup that ends during the prompt must not change what is restored.
+                request.snapshot.clone_from(&snapshot.id);
+            }
             output::note(format_args!(
                 "The services that use {name} will restart on the snapshot. The present data is \
                  kept as a stale copy."
@@ -179,6 +188,26 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     }
     confirm::list("The services also use this data on the previous node", missing);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the snapshot whose ID starts with `prefix`, or the latest if `prefix` is empty.
+fn select<'a>(
+    all: &'a [VolumeSnapshot],
+    prefix: &str,
+    volume: &str,
+) -> anyhow::Result<&'a VolumeSnapshot> {
+    let matches = all.iter().filter(|one| one.id.starts_with(prefix));
+    let is_ambiguous = !prefix.is_empty() && matches.clone().count() > 1;
+    anyhow::ensure!(!is_ambiguous, "snapshot ID {prefix} is ambiguous; give more of its digits");
+    matches.max_by_key(|one| one.created_at.map(|at| (at.seconds, at.nanos))).ok_or_else(|| {
+        anyhow::anyhow!("no such snapshot; list them with \"ctl volume snapshots {volume}\"")
+    })
+}
+
+fn describe(snapshot: &VolumeSnapshot) -> String {
+    let (id, taken) = (short_id(&snapshot.id), snapshot.created_at.as_ref());
+    let age = time::ago(taken).to_lowercase();
+    format!("Snapshot {id} was taken {age} ({}) on {}.", time::format_go(taken), snapshot.node)
 }
 
 /// Returns the other volumes of the restored volume's services that are still on its former node.

@@ -34,6 +34,8 @@ pub struct DeploySummary {
     pub orphaned: Vec<String>,
     /// Side effects of the deployment that the operator may not expect.
     pub warnings: Vec<String>,
+    /// Routine information that needs no action.
+    pub notes: Vec<String>,
     /// Renamed services, as (old name, new name).
     pub renamed: Vec<(String, String)>,
 }
@@ -308,7 +310,7 @@ impl StackPass<'_, '_, '_> {
         }
         let renamed = rename::detect_renames(self.store, &specs, &self.to_remove);
         restart_dependents::restart_in_stack(self.store, &mut specs, &renamed, self.context);
-        for (declared, spec) in self.spec.services.iter().zip(specs) {
+        for (declared, mut spec) in self.spec.services.iter().zip(specs) {
             let name = spec.name.clone();
             if let Some(clash) = allocator::find_port_conflict(self.store, &name, &spec.ports)
                 && (clash.is_picked || !self.releases_port(&clash))
@@ -317,7 +319,11 @@ impl StackPass<'_, '_, '_> {
             }
             check_agent_ports(self.store, &spec)?;
             check_container_name(self.store, &spec, |owner| self.releases_container_name(owner))?;
-            match self.store.service_by_name(&name).or(renamed.get(&name).copied()) {
+            let old = self.store.service_by_name(&name).or(renamed.get(&name).copied());
+            let kept =
+                old.and_then(|old| super::manual_scale::keep(self.store, declared, old, &mut spec));
+            deployed.notes.extend(kept);
+            match old {
                 Some(old) if old.stack != Some(self.stack) => {
                     let stack = self.spec.name.clone();
                     return Err(DeployError::NotInStack { kind: "service", name, stack });

@@ -8,7 +8,7 @@ use shoal_proto::v1::{
     StackSource, StackSpec, StackVolume,
 };
 
-use super::fields::{self, Field, Fields};
+use super::fields::{self, Class, Field, Fields};
 
 /// Stands for a value that must not be shown.
 const HIDDEN: &str = "(hidden)";
@@ -23,7 +23,7 @@ const MAX_DESCRIBED: usize = 5;
 
 /// An object of a snapshot.
 #[derive(Clone, Copy, PartialEq)]
-enum Part<'a> {
+pub(super) enum Part<'a> {
     Service(&'a ServiceSpec),
     Network(&'a NetworkSpec),
     Volume(&'a StackVolume),
@@ -31,14 +31,14 @@ enum Part<'a> {
 }
 
 impl Part<'_> {
-    fn fields(self) -> Fields {
+    pub(super) fn fields(self) -> Fields {
         match self {
-            Self::Service(spec) => fields::of(spec),
+            Self::Service(spec) => fields::of_service(spec),
             Self::Network(spec) => fields::of(spec),
             Self::Volume(volume) => fields::of(volume),
             Self::Payload { spec, version } => {
                 let mut fields = fields::of(spec);
-                fields.insert("data".to_owned(), Field::hidden(version));
+                fields.insert("data".to_owned(), Field::new(version, Class::Secret));
                 fields
             }
         }
@@ -46,9 +46,9 @@ impl Part<'_> {
 }
 
 /// An object that differs between two snapshots.
-struct Difference<'a> {
-    kind: &'static str,
-    name: &'a str,
+pub(super) struct Difference<'a> {
+    pub(super) kind: &'static str,
+    pub(super) name: &'a str,
     old: Option<Part<'a>>,
     new: Option<Part<'a>>,
 }
@@ -62,22 +62,51 @@ impl Difference<'_> {
         }
     }
 
-    fn fields(&self, secrets: &[&str]) -> Vec<FieldDiff> {
+    /// Returns the changed paths with their old values. The empty path stands for an object that is
+    /// created or removed.
+    pub(super) fn old_values(&self) -> Vec<(String, Option<String>)> {
+        let (Some(old), Some(new)) = (self.old, self.new) else {
+            return vec![(String::new(), self.old.map(|_| String::new()))];
+        };
+        let (old, new) = (old.fields(), new.fields());
+        let paths = changed_paths(&old, &new).0.into_iter();
+        paths.map(|path| (path.clone(), old.get(path).map(|field| field.text.clone()))).collect()
+    }
+
+    fn fields(&self, secrets: &[&str], reveal: bool) -> Vec<FieldDiff> {
         let Some(new) = self.new.map(Part::fields) else { return Vec::new() };
         let old = self.old.map(Part::fields).unwrap_or_default();
-        let show = |field: &Field| match field.is_hidden {
-            true => HIDDEN.to_owned(),
-            false => mask(&field.text, secrets),
+        let show = |field: &Field| match field.class {
+            Class::Environment | Class::Secret => HIDDEN.to_owned(),
+            Class::Plain | Class::Default | Class::Derived => mask(&field.text, secrets),
         };
-        let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-        let changed = paths.into_iter().filter(|path| old.get(*path) != new.get(*path));
-        let fields = changed.map(|path| FieldDiff {
+        let revealed = |field: &Field| {
+            let is_revealed = reveal && field.class != Class::Secret && show(field) != field.text;
+            is_revealed.then(|| field.text.clone())
+        };
+        let (explicit, implied) = changed_paths(&old, &new);
+        let changed = if explicit.is_empty() && self.old.is_some() { implied } else { explicit };
+        let fields = changed.into_iter().map(|path| FieldDiff {
             path: path.clone(),
             before: old.get(path).map(show),
             after: new.get(path).map(show),
+            revealed_before: old.get(path).and_then(revealed),
+            revealed_after: new.get(path).and_then(revealed),
         });
         fields.collect()
     }
+}
+
+/// Returns the paths that a user has changed, and the defaults and derived values that differ.
+fn changed_paths<'a>(old: &'a Fields, new: &'a Fields) -> (Vec<&'a String>, Vec<&'a String>) {
+    let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let changed = paths.into_iter().filter(|path| {
+        old.get(*path).map(|field| &field.text) != new.get(*path).map(|field| &field.text)
+    });
+    changed.partition(|path| match [old, new].map(|all| all.get(*path).map(|field| field.class)) {
+        [Some(old), Some(new)] => old != Class::Derived || new != Class::Derived,
+        [old, new] => !matches!(old.or(new), Some(Class::Default | Class::Derived)),
+    })
 }
 
 /// Replaces each occurrence of `secrets`. Replacements are not searched again, so the text cannot
@@ -97,7 +126,7 @@ pub(super) fn services(stack: &StackSpec) -> BTreeMap<&str, &ServiceSpec> {
 }
 
 /// Returns the objects that a stack owns, by kind and name.
-fn parts(stack: &StackSpec) -> BTreeMap<(&'static str, &str), Part<'_>> {
+pub(super) fn parts(stack: &StackSpec) -> BTreeMap<(&'static str, &str), Part<'_>> {
     let mut parts = BTreeMap::new();
     for (name, spec) in services(stack) {
         parts.insert(("service", name), Part::Service(spec));
@@ -121,7 +150,7 @@ fn parts(stack: &StackSpec) -> BTreeMap<(&'static str, &str), Part<'_>> {
     parts
 }
 
-fn differences<'a>(old: &'a StackSpec, new: &'a StackSpec) -> Vec<Difference<'a>> {
+pub(super) fn differences<'a>(old: &'a StackSpec, new: &'a StackSpec) -> Vec<Difference<'a>> {
     let (old, new) = (parts(old), parts(new));
     let keys: BTreeSet<_> = old.keys().chain(new.keys()).copied().collect();
     let pairs = keys.into_iter().map(|key| Difference {
@@ -138,11 +167,13 @@ pub(super) fn is_empty(old: &StackSpec, new: &StackSpec) -> bool {
     parts(old) == parts(new)
 }
 
-/// Lists the changed fields of each object. `sources` provide the variables to mask.
+/// Lists the changed fields of each object. `sources` provide the variables to mask, and `reveal`
+/// adds the unmasked values.
 pub(super) fn between(
     old: &StackSpec,
     new: &StackSpec,
     sources: [Option<&StackSource>; 2],
+    reveal: bool,
 ) -> Vec<ObjectDiff> {
     let variables = sources.into_iter().filter_map(super::project).flat_map(|one| &one.variables);
     let sensitive = variables.filter(|(name, value)| {
@@ -156,7 +187,7 @@ pub(super) fn between(
         kind: difference.kind.to_owned(),
         name: difference.name.to_owned(),
         action: difference.action().into(),
-        fields: difference.fields(&secrets),
+        fields: difference.fields(&secrets, reveal),
     });
     objects.collect()
 }

@@ -1,4 +1,8 @@
-//! Flattens a spec into named values. It walks the JSON form, so new fields need no code here.
+//! Flattens a spec into values that are named by their compose keys. It walks the JSON form, so a
+//! new field needs an entry in [`keys`] only if its compose key differs from its name.
+
+mod keys;
+mod service;
 
 use std::collections::BTreeMap;
 
@@ -6,90 +10,105 @@ use prost::{Message, Name};
 use serde_json::Value;
 use shoal_proto::api::json;
 
+pub(super) use service::{REPLICAS, of_service};
+
 use crate::deploy::STACK_LABELS;
 
-/// Messages whose fields are shown without the message's name.
-const INLINED: [&str; 3] = ["task", "container", "mode.replicated"];
 /// Suffixes of the fields whose keys the user chooses.
-const MAPS: [&str; 5] = ["labels", "annotations", "sysctls", "options", "headers"];
+const MAPS: [&str; 6] = ["labels", "annotations", "sysctls", "options", "headers", "aux_addresses"];
 /// Fields that identify an element of a list, in order of preference.
-const ELEMENT_KEYS: [&str; 6] = ["target", "networkId", "service", "host", "name", "targetPort"];
-/// Fields that only repeat the object's identity.
-const OMITTED: [&str; 3] = ["name", "key", "kind"];
+const ELEMENT_KEYS: [&str; 6] = ["target", "networkId", "service", "host", "targetPort", "name"];
+/// Fields that only repeat the object's identity, or the addresses of services.
+const OMITTED: [&str; 4] = ["name", "key", "kind", "pairs"];
 
-/// Values by path, such as `mounts[/data].read_only`.
+/// Values by path, such as `volumes[/data].read_only`.
 pub(super) type Fields = BTreeMap<String, Field>;
 
 /// One value of a spec.
-#[derive(PartialEq)]
 pub(super) struct Field {
     pub(super) text: String,
-    /// Whether the value may be compared but not shown.
-    pub(super) is_hidden: bool,
+    pub(super) class: Class,
+}
+
+/// Decides when a diff shows a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    /// Always shown.
+    Plain,
+    /// The value of an omitted key. Shown only next to a different value.
+    Default,
+    /// Derived from other keys. Shown only if nothing else explains a change.
+    Derived,
+    /// An environment value, which is revealed on request.
+    Environment,
+    /// Compared, but never revealed.
+    Secret,
 }
 
 impl Field {
-    pub(super) fn hidden(text: &str) -> Self {
-        Self { text: text.to_owned(), is_hidden: true }
+    pub(super) fn new(text: impl Into<String>, class: Class) -> Self {
+        Self { text: text.into(), class }
     }
 }
 
-/// Returns the fields of `message` that do not have their default value.
+/// Returns the fields of a network, volume, secret or config.
 pub(super) fn of<M: Message + Name>(message: &M) -> Fields {
-    let (mut value, mut fields) = (json::value(message), Fields::new());
+    flatten(json::value(message))
+}
+
+fn flatten(mut value: Value) -> Fields {
     if let Some(entries) = value.as_object_mut() {
         entries.retain(|name, _| !OMITTED.contains(&name.as_str()));
     }
-    if let Some(Value::Object(mode)) = value.pointer_mut("/mode/replicated") {
-        mode.entry("replicas").or_insert(Value::from(0));
-    }
-    // The service has labels too.
-    if let Some(labels) = value.pointer_mut("/task/container/labels") {
-        add(&mut fields, "container_labels", &labels.take());
-    }
-    add(&mut fields, "", &value);
+    let mut fields = Fields::new();
+    add(&mut fields, "", "", &value);
     fields
 }
 
-fn add(fields: &mut Fields, path: &str, value: &Value) {
+/// Adds `value` under the compose key `path`. `field` is its location in the message, without the
+/// keys of lists and maps.
+fn add(fields: &mut Fields, field: &str, path: &str, value: &Value) {
     match value {
         Value::Null => {}
-        Value::Object(entries) if entries.is_empty() => {
-            if path.ends_with(']') || path.starts_with("mode.") {
-                add(fields, path, &Value::Bool(true));
+        Value::Object(entries)
+            if MAPS.iter().any(|suffix| field.ends_with(suffix)) && field != "options" =>
+        {
+            for (name, value) in entries.iter().filter(|one| !STACK_LABELS.contains(&&**one.0)) {
+                // The options of log drivers and network filesystems can hold credentials.
+                let is_secret =
+                    field.ends_with("log.options") || field.ends_with("options") && name == "o";
+                let class = if is_secret { Class::Secret } else { Class::Plain };
+                fields.insert(join(path, name), Field::new(text(value), class));
             }
         }
         Value::Object(entries) => {
-            let is_map = MAPS.iter().any(|suffix| path.ends_with(suffix));
-            let is_inlined = path.is_empty() || INLINED.contains(&path);
-            for (name, value) in entries.iter().filter(|one| !STACK_LABELS.contains(&&**one.0)) {
-                let name = if is_map { name.clone() } else { snake_case(name) };
-                add(fields, &if is_inlined { name } else { format!("{path}.{name}") }, value);
+            for (name, value) in entries {
+                let name = snake_case(name);
+                let field = join(field, &name);
+                let key = keys::compose_key(&field).unwrap_or(&name);
+                let path = key.strip_prefix('/').map_or_else(|| join(path, key), str::to_owned);
+                add(fields, &field, &path, value);
             }
         }
-        Value::Array(items) if path == "env" || path.ends_with(".env") => {
+        Value::Array(items) if field.ends_with(".env") => {
             for entry in items.iter().filter_map(Value::as_str) {
-                let name = entry.split_once('=').map_or(entry, |(name, _)| name);
-                fields.insert(format!("{path}.{name}"), Field::hidden(entry));
+                let (name, value) = entry.split_once('=').unwrap_or((entry, "(unset)"));
+                fields.insert(join(path, name), Field::new(value, Class::Environment));
             }
         }
-        Value::Array(items) if items.iter().any(Value::is_object) => add_list(fields, path, items),
+        Value::Array(items) if items.iter().any(Value::is_object) => {
+            add_list(fields, field, path, items);
+        }
         _ => {
-            let (path, field) = match path.strip_suffix(".payload_id") {
-                Some(payload) => (format!("{payload}.data"), Field::hidden(&text(value))),
-                None => {
-                    // The options of log drivers and network filesystems can hold credentials.
-                    let is_hidden = path.starts_with("log.options.") || path.ends_with("options.o");
-                    (path.to_owned(), Field { text: text(value), is_hidden })
-                }
-            };
-            fields.insert(path, field);
+            let text = keys::compose_value(field, text(value));
+            let class = keys::class(field, &text);
+            fields.insert(path.to_owned(), Field { text, class });
         }
     }
 }
 
 /// Adds elements under their identifying field, so that an insertion does not shift the others.
-fn add_list(fields: &mut Fields, path: &str, items: &[Value]) {
+fn add_list(fields: &mut Fields, field: &str, path: &str, items: &[Value]) {
     const MAX_KEY_LEN: usize = 256;
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
@@ -103,8 +122,18 @@ fn add_list(fields: &mut Fields, path: &str, items: &[Value]) {
             1 => format!("{path}[{key}]"),
             count => format!("{path}[{key}#{count}]"),
         };
-        add(fields, &path, &Value::Object(item));
+        let mut own = Fields::new();
+        add(&mut own, field, &path, &Value::Object(item));
+        let is_bare = own.values().all(|one| matches!(one.class, Class::Default | Class::Derived));
+        let class = if is_bare { Class::Plain } else { Class::Derived };
+        fields.insert(path, Field::new("true", class));
+        fields.extend(own);
     }
+}
+
+fn join(path: &str, name: &str) -> String {
+    let separator = if path.is_empty() || name.is_empty() { "" } else { "." };
+    format!("{path}{separator}{name}")
 }
 
 /// Formats a value without escapes, which would keep a secret in it from being masked.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{PlanStackResponse, StackPlan, StackSource, TaskPlan, TaskState};
 
-use super::{applied, diff, snapshot};
+use super::{applied, diff, drift, snapshot};
 use crate::allocator::Allocator;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
@@ -24,14 +24,25 @@ const MAX_SIMULATED_TASKS: u64 = 10_000;
 /// namespaces of a new task.
 const MAX_ROUNDS: usize = 8;
 
-/// Returns the effect of `changes`, which deploy the stack `name` from `source`.
+/// The deploy or rollback that a plan describes.
+#[derive(Debug, Clone, Copy)]
+pub struct PlanOptions<'a> {
+    /// The compose source.
+    pub source: Option<&'a StackSource>,
+    /// Whether the change restores an earlier revision.
+    pub is_rollback: bool,
+    /// Whether to include environment values.
+    pub reveal: bool,
+}
+
+/// Returns the effect of `changes`, which deploy the stack `name`.
 ///
 /// # Errors
 /// Fails if `changes` cannot be applied to `store`.
 pub fn plan(
     store: &Store,
     name: &str,
-    source: Option<&StackSource>,
+    PlanOptions { source, is_rollback, reveal }: PlanOptions<'_>,
     summary: DeploySummary,
     context: &mut Context<'_>,
     changes: &Changes,
@@ -40,13 +51,17 @@ pub fn plan(
     let old = store.stack_by_name(name);
     let last = old.and_then(|old| store.stack_revisions(old.id).next_back());
     let sources = [last.and_then(|last| last.source.as_ref()), source];
-    let after = snapshot::take(&next, name);
+    let [before, after] = [store, &next].map(|one| snapshot::take(one, name));
+    let is_upload = source.is_some_and(|source| source.uploaded);
+    let undone =
+        last.map(|last| drift::warnings(&last.edits, &before, &after, is_rollback, is_upload));
     let mut plan = StackPlan {
         stack: name.to_owned(),
         revision: old.map_or(0, |old| old.revision),
-        changes: diff::between(&snapshot::take(store, name), &after, sources),
+        changes: diff::between(&before, &after, sources, reveal),
         tasks: Vec::new(),
-        warnings: summary.warnings,
+        warnings: [undone.unwrap_or_default(), summary.warnings].concat(),
+        notes: summary.notes,
         orphaned_services: summary.orphaned,
     };
     let mut services: Vec<Arc<Service>> =

@@ -7,7 +7,7 @@ use shoal_proto::v1::{PayloadKind, StackNetwork, StackPayload, StackService, Sta
 
 use super::diff;
 use crate::network_change;
-use crate::revision::set_replicas;
+use crate::revision::{replicas, set_replicas};
 use crate::secrets_configs::references_mut;
 use crate::store::Store;
 
@@ -33,7 +33,11 @@ pub(super) fn take(store: &Store, name: &str) -> StackSpec {
         }
         let used = references_mut(&mut spec);
         payloads.extend(used.filter_map(|used| store.payload(used.payload_id.parse().ok()?)));
-        services.push(StackService { name: service.short_name.to_string(), spec: Some(spec) });
+        services.push(StackService {
+            name: service.short_name.to_string(),
+            spec: Some(spec),
+            replicas_omitted: store.declaration(service).and_then(|one| one.replicas_omitted),
+        });
     }
     services.sort_by(|one, other| one.name.cmp(&other.name));
     payloads.sort_by_key(|payload| (Reverse(payload.number), payload.id));
@@ -70,6 +74,29 @@ pub(super) fn with_data(store: &Store, snapshot: &StackSpec) -> StackSpec {
         declared.data = version.data.to_vec();
     }
     spec
+}
+
+/// Returns whether two snapshots differ only by replica counts that deploys keep.
+pub(super) fn is_equivalent(recorded: &StackSpec, current: &StackSpec) -> bool {
+    let mut current = current.clone();
+    for (old, new) in recorded.services.iter().zip(&mut current.services) {
+        let count = old.spec.as_ref().and_then(replicas);
+        let count = count.filter(|_| old.replicas_omitted() && new.replicas_omitted());
+        if let Some((spec, count)) = new.spec.as_mut().zip(count) {
+            set_replicas(spec, count);
+        }
+    }
+    diff::is_empty(recorded, &current)
+}
+
+/// Returns whether `after` replaces a replica count above zero that was set since `recorded`.
+pub(super) fn undoes_scale(recorded: &StackSpec, before: &StackSpec, after: &StackSpec) -> bool {
+    let others = [recorded, after].map(diff::services);
+    diff::services(before).into_iter().any(|(name, spec)| {
+        let count = replicas(spec);
+        count > Some(0)
+            && others.iter().all(|all| all.get(name).copied().and_then(replicas) != count)
+    })
 }
 
 /// Returns whether two snapshots differ by more than scaling and restarts.

@@ -86,7 +86,11 @@ fn diff_hides_environment_values_and_interpolated_passwords() {
     let variables = [("db_password".to_owned(), "a\"bcd".to_owned())].into();
     let project = Some(ComposeProject { variables, ..ComposeProject::default() });
     let source = StackSource { project, ..StackSource::default() };
-    let changes = diff::between(&old, &new, [None, Some(&source)]);
+    let changes = diff::between(&old, &new, [None, Some(&source)], false);
     let fields: Vec<_> = changes[0].fields.iter().map(|one| (&*one.path, one.after())).collect();
-    assert_eq!(fields, [("args", "[--password=(hidden)]"), ("env.URL", "(hidden)")]);
+    assert_eq!(fields, [("command", "[--password=(hidden)]"), ("environment.URL", "(hidden)")]);
+    assert!(changes[0].fields.iter().all(|one| one.revealed_after.is_none()));
+    let changes = diff::between(&old, &new, [None, Some(&source)], true);
+    let values: Vec<_> = changes[0].fields.iter().map(|one| one.revealed_after()).collect();
+    assert_eq!(values, ["[--password=a\"bcd]", "private"]);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_proto::v1::{self, Author, ServiceSpec, StackSource, StackSpec};
 use shoal_proto::{IdError, StackId};
 
-use super::{ConvertError, Key, Meta, Store};
+use super::{ConvertError, Key, Meta, Service, Store};
 
 /// ID of a stack revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +49,8 @@ pub struct StackRevision {
     pub source: Option<StackSource>,
     /// The user who deployed the revision.
     pub author: Option<Author>,
+    /// The changes that the stack's files did not have while this was the latest revision.
+    pub edits: v1::StackEdits,
     /// Human-readable cause of the revision.
     pub origin: String,
     /// The changes in one line.
@@ -74,6 +76,15 @@ impl Store {
         self.tables.stack_revisions.range(first..=last).map(|(_, revision)| revision)
     }
 
+    /// Returns a service's entry in its stack's spec, or in the latest revision if that deploy left
+    /// the service out.
+    pub(crate) fn declaration(&self, service: &Service) -> Option<&v1::StackService> {
+        let stack = self.stack(service.stack?)?;
+        let last = self.stack_revisions(stack.id).next_back();
+        let recorded = last.into_iter().flat_map(|last| &last.snapshot.services);
+        stack.spec.services.iter().chain(recorded).find(|one| *one.name == *service.short_name)
+    }
+
     /// Returns the service specs that are in use or that a rollback can restore.
     pub(crate) fn retained_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
         let services = self.services().filter(|service| !service.removing).flat_map(|service| {
@@ -94,6 +105,7 @@ impl From<&StackRevision> for v1::StackRevision {
             undeclared: revision.undeclared.clone(),
             source: revision.source.clone(),
             author: revision.author.clone(),
+            edits: Some(revision.edits.clone()).filter(|edits| *edits != Default::default()),
             origin: revision.origin.clone(),
             description: revision.description.clone(),
         }
@@ -111,6 +123,7 @@ impl TryFrom<v1::StackRevision> for StackRevision {
             undeclared: revision.undeclared,
             source: revision.source,
             author: revision.author,
+            edits: revision.edits.unwrap_or_default(),
             origin: revision.origin,
             description: revision.description,
         })

@@ -112,6 +112,13 @@ impl Affected<'_> {
         self.subjects.extend(Subject::of(object));
         match object {
             Object::Payload(payload) => self.add_versions(payload),
+            Object::StackRevision(revision) => {
+                self.subjects.extend(Subject::from_key(Key::Stack(revision.id.stack)));
+            }
+            Object::Alert(alert) => {
+                let stack = alert.subject.id.parse().ok().and_then(|id| store.service(id)?.stack);
+                self.subjects.extend(stack.map(Key::Stack).and_then(Subject::from_key));
+            }
             Object::Task(_) | Object::Revision(_) => self.add_references(object),
             Object::Service(service) => {
                 self.add_references(object);

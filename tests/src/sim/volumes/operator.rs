@@ -56,7 +56,7 @@ fn stack() -> StackSpec {
             }),
             ..ServiceSpec::default()
         };
-        StackService { name: name.to_owned(), spec: Some(spec) }
+        StackService { name: name.to_owned(), spec: Some(spec), replicas_omitted: None }
     });
     StackSpec { name: "app".to_owned(), services: services.into(), ..StackSpec::default() }
 }

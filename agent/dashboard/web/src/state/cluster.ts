@@ -14,6 +14,7 @@ import {
   type ServiceCounts,
   ServiceCountsSchema,
   type Stack,
+  type StackDrift,
   type Task,
   type WatchEvent,
   WatchKind,
@@ -22,6 +23,7 @@ import { nameOf } from "@/model/objects";
 import { Collection } from "./collection";
 
 export type LiveService = Service & { counts: ServiceCounts };
+export type LiveStack = Stack & { drift: StackDrift[] };
 
 export const cluster = {
   alerts: new Collection<Alert>((alert) => alert.summary),
@@ -30,7 +32,7 @@ export const cluster = {
   nodes: new Collection<Node>(nameOf),
   secrets: new Collection<PayloadSummary>(({ payload }) => nameOf(payload)),
   services: new Collection<LiveService>(nameOf),
-  stacks: new Collection<Stack>(nameOf),
+  stacks: new Collection<LiveStack>(nameOf),
   tasks: new Collection<Task>(),
   volumes: new Collection<ClusterVolume>((volume) => volume.name),
 };
@@ -64,8 +66,10 @@ export function applyEvent({ kind, id, removed, object }: WatchEvent) {
       return cluster.tasks.put(id, object.value);
     case "volume":
       return cluster.volumes.put(id, object.value);
-    case "stack":
-      return object.value.stack && cluster.stacks.put(id, object.value.stack);
+    case "stack": {
+      const { stack, drift } = object.value;
+      return stack && cluster.stacks.put(id, { ...stack, drift });
+    }
     case "service": {
       const { service, counts = create(ServiceCountsSchema) } = object.value;
       return service && cluster.services.put(id, { ...service, counts });

@@ -10,6 +10,7 @@ import { openDialog } from "@/ui/Dialog";
 import { NotFound, Page } from "@/ui/Page";
 import { Loaded, Notice } from "@/ui/states";
 import { showToast } from "@/ui/Toasts";
+import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
 import { type Draft, loadDraft, useDraft } from "./draft";
 import { ProjectEditor } from "./ProjectEditor";
@@ -60,7 +61,7 @@ function DeployForm({ original }: { original: Draft }) {
   const planning = useAction();
 
   const review = async () => {
-    const response = await api.projects.planProject({ stack, project, options });
+    const response = await api.projects.planProject({ stack, project, options, reveal: true });
     setPlanned({ project, diagnostics: response.diagnostics });
     if (response.plan)
       openDialog(<DeployDialog draft={draft} plan={response.plan} onDeployed={discard} />);
@@ -91,6 +92,7 @@ function DeployForm({ original }: { original: Draft }) {
           {planning.error}
         </Notice>
       )}
+      <Drift stack={original.stack} inEditor />
       <div class="split">
         <ProjectEditor
           project={project}

@@ -1,8 +1,10 @@
-import { EqualIcon } from "lucide-preact";
+import { EqualIcon, EyeIcon, EyeOffIcon } from "lucide-preact";
+import { useState } from "preact/hooks";
 import { DiffAction, type FieldDiff, type ObjectDiff } from "@/generated";
 import { shortenDigests } from "@/model/format";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
+import { Button } from "@/ui/Button";
 import { Empty } from "@/ui/states";
 
 const ACTIONS: Record<DiffAction, Status> = {
@@ -13,8 +15,12 @@ const ACTIONS: Record<DiffAction, Status> = {
 };
 
 export function Diff({ changes }: { changes: ObjectDiff[] }) {
+  const [revealed, setRevealed] = useState(false);
   if (changes.length === 0) return <Empty icon={EqualIcon} title="No changes" />;
-  return changes.map(({ kind, name, action, fields }) => (
+  const canReveal = changes.some(({ fields }) =>
+    fields.some((field) => (field.revealedBefore ?? field.revealedAfter) !== undefined),
+  );
+  const objects = changes.map(({ kind, name, action, fields }) => (
     <div key={`${kind}/${name}`}>
       <div class="row">
         <Badge {...ACTIONS[action]} />
@@ -27,15 +33,30 @@ export function Diff({ changes }: { changes: ObjectDiff[] }) {
       {fields.length > 0 && (
         <div class="diff">
           {fields.map((field) => (
-            <FieldChange key={field} field={field} />
+            <FieldChange key={field} field={field} revealed={revealed} />
           ))}
         </div>
       )}
     </div>
   ));
+  return (
+    <>
+      {canReveal && (
+        <div class="row">
+          <Button icon={revealed ? EyeOffIcon : EyeIcon} onClick={() => setRevealed(!revealed)}>
+            {revealed ? "Hide values" : "Reveal values"}
+          </Button>
+        </div>
+      )}
+      {objects}
+    </>
+  );
 }
 
-function FieldChange({ field: { path, before, after } }: { field: FieldDiff }) {
+function FieldChange({ field, revealed }: { field: FieldDiff; revealed: boolean }) {
+  const { path } = field;
+  const before = revealed ? (field.revealedBefore ?? field.before) : field.before;
+  const after = revealed ? (field.revealedAfter ?? field.after) : field.after;
   return (
     <>
       {before !== undefined && <pre data-tone="bad">{`- ${path}: ${shortenDigests(before)}`}</pre>}

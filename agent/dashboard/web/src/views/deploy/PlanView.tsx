@@ -37,6 +37,7 @@ export function PlanView({ plan }: { plan: StackPlan }) {
       <RemovalNotice services={removed.map(({ name }) => name)} />
       <Notices tone="bad" messages={unschedulable} />
       <Notices tone="warning" messages={plan.warnings} />
+      <Notices tone="neutral" messages={plan.notes} />
       {plan.orphanedServices.length > 0 && (
         <Notice tone="neutral">
           These services are not in the compose file and keep running:{" "}

@@ -103,6 +103,7 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
               tone="warning"
               messages={[...deployed.warnings, ...services.flatMap(({ warnings }) => warnings)]}
             />
+            <Notices tone="neutral" messages={deployed.notes} />
           </>
         )}
       </Loaded>

@@ -78,7 +78,8 @@ export function Revisions({ stack }: { stack: Stack }) {
 
 function RevisionChanges({ stack, revision }: { stack: string; revision: string }) {
   const query = useQuery(
-    (options) => api.stacks.getStackRevision({ stack, revision: BigInt(revision) }, options),
+    (options) =>
+      api.stacks.getStackRevision({ stack, revision: BigInt(revision), reveal: true }, options),
     [stack, revision],
   );
   return (

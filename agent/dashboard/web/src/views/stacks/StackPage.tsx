@@ -18,6 +18,7 @@ import { RunStateButton } from "@/views/services/RunStateButton";
 import { ServiceTable } from "@/views/services/ServiceTable";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { DependencyGraph } from "./DependencyGraph";
+import { Drift } from "./Drift";
 import { RemoveStackDialog, RollbackStackDialog } from "./dialogs";
 import { Reservations } from "./Reservations";
 import { Revisions } from "./Revisions";
@@ -51,6 +52,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const overview = (
     <>
       <Rollout stack={stack} />
+      <Drift stack={name} />
       <Card title="Services">
         <ServiceTable services={services} />
       </Card>

@@ -4,7 +4,7 @@ import type { Stack } from "@/generated";
 import { formatPort } from "@/model/format";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
-import { cluster, servicesOfStack } from "@/state/cluster";
+import { cluster, type LiveStack, servicesOfStack } from "@/state/cluster";
 import { stackStatus } from "@/state/status";
 import { Badge, Tags } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
@@ -21,7 +21,7 @@ function taskCounts(stack: Stack): string {
   return `${sum("running")} / ${sum("desired")}`;
 }
 
-const COLUMNS: Column<Stack>[] = [
+const COLUMNS: Column<LiveStack>[] = [
   {
     title: "Name",
     cell: (stack) => <Link href={paths.stack(nameOf(stack))}>{nameOf(stack)}</Link>,
@@ -36,6 +36,10 @@ const COLUMNS: Column<Stack>[] = [
     ),
   },
   { title: "Revision", cell: ({ revision }) => `#${revision}` },
+  {
+    title: "Drift by",
+    cell: ({ drift }) => <Tags values={[...new Set(drift.map(({ user }) => user))]} />,
+  },
   { title: "Updated", cell: ({ meta }) => <Time value={meta?.updatedAt} /> },
 ];
 

@@ -44,7 +44,7 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
 /** Shows the plan for restoring `revision`, by default the previous revision. */
 export function RollbackStackDialog({ stack, revision }: { stack: string; revision?: bigint }) {
   const preview = useQuery(
-    (options) => api.stacks.rollbackStack({ stack, revision, dryRun: true }, options),
+    (options) => api.stacks.rollbackStack({ stack, revision, dryRun: true, reveal: true }, options),
     [stack, revision],
   );
   const rollBack = async () => {

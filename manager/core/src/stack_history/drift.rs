@@ -1,0 +1,245 @@
+//! Tracks the changes to a stack that its compose files do not have, and their authors.
+//!
+//! The latest revision lists each field that was changed by hand or by an upload, with a hash of
+//! the value that it had before. An edit counts only while the field differs from that value, so an
+//! update that was rolled back needs no bookkeeping. See decision 0084.
+
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::v1::{Author, StackDrift, StackEdit, StackEdits, StackSpec};
+use shoal_proto::{Feature, stable_hash};
+
+use super::fields::REPLICAS;
+use super::{Cause, applied, diff, snapshot};
+use crate::clock_random::Context;
+use crate::revision::replicas;
+use crate::store::{Change, Changes, Conflict, Object, Stack, StackRevision, Store};
+use crate::upgrade::cluster_protocol;
+
+/// Maximum number of edits per revision. The oldest are dropped first.
+const MAX_EDITS: usize = 1000;
+/// Maximum length in bytes of the path of a tracked field.
+const MAX_PATH_LEN: usize = 512;
+
+/// Returns the changes that a deploy of the stack's unchanged files would undo.
+#[must_use]
+pub fn of(store: &Store, stack: &Stack) -> Vec<StackDrift> {
+    let Some(last) = store.stack_revisions(stack.id).next_back() else { return Vec::new() };
+    let edits = last.edits.entries.iter().filter(|edit| match edit.uploaded {
+        true => !last.edits.upload_only,
+        false => is_declared(stack, edit) && !is_kept_scale(store, stack, edit),
+    });
+    let edits: Vec<StackEdit> = edits.cloned().collect();
+    if edits.is_empty() {
+        return Vec::new();
+    }
+    report::group(&in_effect(edits, &snapshot::take(store, &stack.spec.name)))
+}
+
+/// Records who changes the services of stacks in `changes`, unless `changes` deploys the stack.
+pub fn record_edits(
+    store: &Store,
+    author: Option<&Author>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let (mut edited, mut deployed) = (BTreeSet::new(), BTreeSet::new());
+    for change in changes.as_slice() {
+        match change {
+            Change::Put { object: Object::Service(new), .. } => {
+                let old = store.service(new.id).map(|old| (&old.spec, old.removing));
+                edited.extend(new.stack.filter(|_| old != Some((&new.spec, new.removing))));
+            }
+            Change::Put { object: Object::StackRevision(new), .. } => {
+                deployed.insert(new.id.stack);
+            }
+            _ => {}
+        }
+    }
+    if edited.is_subset(&deployed) || !Feature::StackDrift.is_in(cluster_protocol(store)) {
+        return;
+    }
+    // The commit reports conflicts.
+    let Ok(next) = applied(store, changes) else { return };
+    for id in edited.difference(&deployed) {
+        let Some(last) = store.stack_revisions(*id).next_back() else { continue };
+        let [before, after] = [store, &next].map(|one| snapshot::take(one, &last.snapshot.name));
+        let mut new = edits_between(&before, &after, author, false);
+        new.retain(|edit| edit.kind == "service" && !is_secret_version(&edit.path));
+        let entries = merge(in_effect(last.edits.entries.clone(), &before), new);
+        set_edits(last, StackEdits { entries, ..last.edits }, context, changes);
+    }
+}
+
+/// Passes on the edits that outlast the deploy in `changes`, after [`super::record`] has added its
+/// revision. `restored` is the target of a rollback. Returns warnings about the undone edits.
+///
+/// # Errors
+/// Fails if `changes` cannot be applied to `store`.
+pub fn record_deploy(
+    store: &Store,
+    name: &str,
+    restored: Option<&StackRevision>,
+    cause: Cause<'_>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Result<Vec<String>, Conflict> {
+    if !Feature::StackDrift.is_in(cluster_protocol(store)) {
+        return Ok(Vec::new());
+    }
+    let next = applied(store, changes)?;
+    let Some(stack) = next.stack_by_name(name) else { return Ok(Vec::new()) };
+    let last = store.stack_revisions(stack.id).next_back();
+    let [before, after] = [store, &next].map(|one| snapshot::take(one, name));
+    let is_upload = restored.is_none() && cause.source.is_some_and(|source| source.uploaded);
+    let old = last.map(|last| last.edits.clone());
+    let old = old.unwrap_or(StackEdits { entries: Vec::new(), upload_only: true });
+    let current = in_effect(old.entries.clone(), &before);
+    let (mut entries, replaced): (Vec<_>, Vec<_>) = current.into_iter().partition(|edit| {
+        is_upload && edit.uploaded
+            || is_kept_scale(&next, stack, edit)
+            || restored.is_none() && is_orphan(&next, stack, edit)
+    });
+    if let Some(restored) = restored {
+        entries = merge(restored.edits.entries.clone(), entries);
+    } else if is_upload {
+        // An upload that adopts or undoes a manual change is compared with the value before it.
+        let user = cause.author.map(|author| author.user.clone()).unwrap_or_default();
+        let adopt = |edit| StackEdit { uploaded: true, user: user.clone(), ..edit };
+        let adopted = replaced.into_iter().map(adopt).collect();
+        let new = merge(adopted, edits_between(&before, &after, cause.author, true));
+        entries = merge(entries, in_effect(new, &after));
+    }
+    let upload_only = old.upload_only && (is_upload || restored.is_some());
+    let edits = StackEdits { entries: in_effect(entries, &after), upload_only };
+    let mut is_written = false;
+    for object in changes.objects_mut() {
+        let Object::StackRevision(revision) = object else { continue };
+        let is_latest = revision.id.number == stack.revision;
+        is_written |= is_latest;
+        Arc::make_mut(revision).edits = if is_latest { edits.clone() } else { old.clone() };
+    }
+    if let Some(last) = last.filter(|_| !is_written) {
+        set_edits(last, edits, context, changes);
+    }
+    Ok(warnings(&old, &before, &after, restored.is_some(), is_upload))
+}
+
+/// Returns a warning for the `edits` of each user that a change from `before` to `after` undoes.
+pub(super) fn warnings(
+    edits: &StackEdits,
+    before: &StackSpec,
+    after: &StackSpec,
+    is_rollback: bool,
+    is_upload: bool,
+) -> Vec<String> {
+    // An upload is an edited copy of the previous upload.
+    let knows_uploads = if is_rollback { edits.upload_only } else { is_upload };
+    let foreign = edits.entries.iter().filter(|edit| !(edit.uploaded && knows_uploads));
+    let foreign = in_effect(foreign.cloned().collect(), before);
+    if foreign.is_empty() {
+        return Vec::new();
+    }
+    let mut undone = Vec::new();
+    for change in edits_between(before, after, None, false) {
+        let own = foreign.iter().filter(|one| one.name == change.name && one.kind == change.kind);
+        let known = undone.len();
+        let hit = own.clone().filter(|edit| change.path.is_empty() || edit.path == change.path);
+        undone.extend(hit.cloned());
+        if undone.len() == known {
+            // The user who created an object has set all of its other fields.
+            let created = own.filter(|edit| edit.path.is_empty());
+            undone
+                .extend(created.map(|one| StackEdit { path: change.path.clone(), ..one.clone() }));
+        }
+    }
+    let action = if is_rollback { "rollback" } else { "deploy" };
+    let describe = |one: StackDrift| format!("this {action} undoes a change: {}", one.description);
+    report::group(&undone).into_iter().map(describe).collect()
+}
+
+fn set_edits(old: &StackRevision, edits: StackEdits, context: &Context<'_>, changes: &mut Changes) {
+    if old.edits != edits {
+        changes.update(context, StackRevision { edits, ..old.clone() });
+    }
+}
+
+fn edits_between(
+    before: &StackSpec,
+    after: &StackSpec,
+    author: Option<&Author>,
+    uploaded: bool,
+) -> Vec<StackEdit> {
+    let mut edits = Vec::new();
+    for object in diff::differences(before, after) {
+        let values = object.old_values().into_iter().filter(|(path, _)| path.len() <= MAX_PATH_LEN);
+        edits.extend(values.map(|(path, value)| StackEdit {
+            kind: object.kind.to_owned(),
+            name: object.name.to_owned(),
+            path,
+            original: value.map(stable_hash),
+            user: author.map(|author| author.user.clone()).unwrap_or_default(),
+            uploaded,
+        }));
+    }
+    edits
+}
+
+/// Adds `new` to `edits`. A field that is edited again keeps its original value.
+fn merge(mut edits: Vec<StackEdit>, new: Vec<StackEdit>) -> Vec<StackEdit> {
+    for edit in new.into_iter().take(MAX_EDITS) {
+        let key = (&edit.path, &edit.name, &edit.kind, edit.uploaded);
+        match edits.iter_mut().find(|old| (&old.path, &old.name, &old.kind, old.uploaded) == key) {
+            Some(old) => old.user = edit.user,
+            None => edits.push(edit),
+        }
+    }
+    edits.split_off(edits.len().saturating_sub(MAX_EDITS))
+}
+
+/// Returns the edits whose fields in `snapshot` differ from their original values.
+fn in_effect(mut edits: Vec<StackEdit>, snapshot: &StackSpec) -> Vec<StackEdit> {
+    let (parts, mut cache) = (diff::parts(snapshot), BTreeMap::new());
+    edits.retain(|edit| {
+        let part = parts.iter().find(|(key, _)| key.1 == edit.name && key.0 == edit.kind);
+        if edit.path.is_empty() {
+            return part.is_some() != edit.original.is_some();
+        }
+        part.is_some_and(|(key, part)| {
+            let fields = cache.entry(*key).or_insert_with(|| part.fields());
+            fields.get(&edit.path).map(|field| stable_hash(&field.text)) != edit.original
+        })
+    });
+    edits
+}
+
+/// Returns whether `path` holds the version of a secret. A deploy keeps a manual rotation.
+fn is_secret_version(path: &str) -> bool {
+    path.ends_with(".data")
+        && ["secrets[", "x-shoal-ingress["].iter().any(|key| path.starts_with(key))
+}
+
+fn is_declared(stack: &Stack, edit: &StackEdit) -> bool {
+    stack.spec.services.iter().flat_map(|one| &one.spec).any(|spec| spec.name == edit.name)
+}
+
+/// Returns whether `edit` concerns a service that the latest deploy has left alone.
+fn is_orphan(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
+    edit.kind == "service"
+        && !is_declared(stack, edit)
+        && store.service_by_name(&edit.name).is_some()
+}
+
+/// Returns whether `edit` is a manual scale that deploys keep.
+fn is_kept_scale(store: &Store, stack: &Stack, edit: &StackEdit) -> bool {
+    let omitting = stack.spec.services.iter().filter(|one| one.replicas_omitted());
+    !edit.uploaded
+        && edit.path == REPLICAS
+        && omitting.flat_map(|one| &one.spec).any(|spec| spec.name == edit.name)
+        && store.service_by_name(&edit.name).and_then(|one| replicas(&one.spec)) > Some(0)
+}
