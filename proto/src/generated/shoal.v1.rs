@@ -9545,6 +9545,9 @@ pub struct StackSource {
     /// The build sections.
     #[prost(message, repeated, tag = "5")]
     pub builds: ::prost::alloc::vec::Vec<SourceBuild>,
+    /// Whether the project was deployed through Projects, as by the dashboard's editor.
+    #[prost(bool, tag = "20")]
+    pub uploaded: bool,
 }
 impl ::prost::Name for StackSource {
     const NAME: &'static str = "StackSource";
@@ -9628,6 +9631,10 @@ pub struct StackService {
     /// spec.name is STACK_NAME; network_id fields hold keys of StackSpec.networks.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<ServiceSpec>,
+    /// Whether the compose file sets no replica count. If the previous deploy set none either, the
+    /// service keeps its current count, unless that is 0.
+    #[prost(bool, optional, tag = "3")]
+    pub replicas_omitted: ::core::option::Option<bool>,
 }
 impl ::prost::Name for StackService {
     const NAME: &'static str = "StackService";
@@ -10521,6 +10528,9 @@ pub struct DeployStackResponse {
     /// The services to pass to WatchRollout.
     #[prost(message, repeated, tag = "11")]
     pub awaited: ::prost::alloc::vec::Vec<AwaitedService>,
+    /// Routine information that needs no action.
+    #[prost(string, repeated, tag = "30")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for DeployStackResponse {
     const NAME: &'static str = "DeployStackResponse";
@@ -10583,6 +10593,12 @@ pub struct StackSummary {
     pub stopped_services: u64,
     #[prost(message, optional, tag = "3")]
     pub tasks: ::core::option::Option<ServiceCounts>,
+    /// The changes that a deploy of the unchanged compose files would undo.
+    #[prost(message, repeated, tag = "30")]
+    pub drift: ::prost::alloc::vec::Vec<StackDrift>,
+    /// Number of services that lack running tasks or have an alert.
+    #[prost(uint64, tag = "31")]
+    pub unhealthy_services: u64,
 }
 impl ::prost::Name for StackSummary {
     const NAME: &'static str = "StackSummary";
@@ -10592,6 +10608,38 @@ impl ::prost::Name for StackSummary {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackSummary".into()
+    }
+}
+/// The changes that one user has made to an object of a stack, outside its compose files.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackDrift {
+    /// "service", "network", "volume", "secret" or "config".
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The object's full name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The changed compose keys. Empty if the object was only added or removed.
+    #[prost(string, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The author, in the form of Author.user.
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether the changes are in the stored source, so that only a deploy from other files undoes them.
+    #[prost(bool, tag = "5")]
+    pub uploaded: bool,
+    /// The changes in one line.
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StackDrift {
+    const NAME: &'static str = "StackDrift";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackDrift".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackDrift".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -20250,6 +20298,9 @@ pub struct StackRevisionSummary {
     /// Whether the compose source is stored.
     #[prost(bool, tag = "8")]
     pub has_source: bool,
+    /// Whether the project was deployed through Projects, as by the dashboard's editor.
+    #[prost(bool, tag = "20")]
+    pub uploaded: bool,
 }
 impl ::prost::Name for StackRevisionSummary {
     const NAME: &'static str = "StackRevisionSummary";
@@ -20273,6 +20324,9 @@ pub struct GetStackRevisionRequest {
     /// Revision to compare with. Defaults to the preceding retained revision, or to an empty stack.
     #[prost(uint64, tag = "3")]
     pub compare_to: u64,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
 }
 impl ::prost::Name for GetStackRevisionRequest {
     const NAME: &'static str = "GetStackRevisionRequest";
@@ -20339,7 +20393,7 @@ impl ::prost::Name for ObjectDiff {
 /// A changed field. Secret data and environment values appear as "(hidden)".
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FieldDiff {
-    /// The field, such as "image" or "env.PORT".
+    /// The compose key, such as "image" or "environment.PORT".
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
     /// The old value. Unset if the field is added.
@@ -20348,6 +20402,12 @@ pub struct FieldDiff {
     /// The new value. Unset if the field is removed.
     #[prost(string, optional, tag = "3")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The old value with its environment values. Set only on request, if it differs from `before`.
+    #[prost(string, optional, tag = "4")]
+    pub revealed_before: ::core::option::Option<::prost::alloc::string::String>,
+    /// The new value with its environment values. Set only on request, if it differs from `after`.
+    #[prost(string, optional, tag = "5")]
+    pub revealed_after: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for FieldDiff {
     const NAME: &'static str = "FieldDiff";
@@ -20380,6 +20440,9 @@ pub struct StackPlan {
     /// Services that are missing from the project but would be kept.
     #[prost(string, repeated, tag = "6")]
     pub orphaned_services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Routine information that needs no action.
+    #[prost(string, repeated, tag = "30")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for StackPlan {
     const NAME: &'static str = "StackPlan";
@@ -20429,6 +20492,9 @@ pub struct PlanStackRequest {
     /// The request as it would be sent to Control.DeployStack.
     #[prost(message, optional, tag = "1")]
     pub deploy: ::core::option::Option<DeployStackRequest>,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
 }
 impl ::prost::Name for PlanStackRequest {
     const NAME: &'static str = "PlanStackRequest";
@@ -20481,6 +20547,9 @@ pub struct RollbackStackRequest {
     /// Whether the rollback undoes a failed deploy. This raises an alert for the restored services.
     #[prost(bool, tag = "5")]
     pub after_failure: bool,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
 }
 impl ::prost::Name for RollbackStackRequest {
     const NAME: &'static str = "RollbackStackRequest";
@@ -20553,6 +20622,9 @@ pub struct GetDeployStateResponse {
     /// The ready nodes that have tasks of the stack.
     #[prost(message, repeated, tag = "6")]
     pub nodes: ::prost::alloc::vec::Vec<StackNode>,
+    /// The protocol version that all managers support. Release 0.1 reports 0.
+    #[prost(uint32, tag = "20")]
+    pub cluster_protocol: u32,
 }
 impl ::prost::Name for GetDeployStateResponse {
     const NAME: &'static str = "GetDeployStateResponse";
@@ -21177,6 +21249,9 @@ pub struct PlanProjectRequest {
     /// Options for the deploy.
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<ProjectOptions>,
+    /// Also return the environment values that the changes hide.
+    #[prost(bool, tag = "30")]
+    pub reveal: bool,
 }
 impl ::prost::Name for PlanProjectRequest {
     const NAME: &'static str = "PlanProjectRequest";
@@ -25030,6 +25105,8 @@ pub struct StackRevision {
     /// The changes in one line.
     #[prost(string, tag = "9")]
     pub description: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "30")]
+    pub edits: ::core::option::Option<StackEdits>,
 }
 impl ::prost::Name for StackRevision {
     const NAME: &'static str = "StackRevision";
@@ -25039,6 +25116,56 @@ impl ::prost::Name for StackRevision {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackRevision".into()
+    }
+}
+/// The changes to a stack that its compose files do not have.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackEdits {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<StackEdit>,
+    /// Whether the stack has only been deployed from uploads, so that it has no other files.
+    #[prost(bool, tag = "2")]
+    pub upload_only: bool,
+}
+impl ::prost::Name for StackEdits {
+    const NAME: &'static str = "StackEdits";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackEdits".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackEdits".into()
+    }
+}
+/// A change to one field of a stack's object.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackEdit {
+    /// As in ObjectDiff.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// As in FieldDiff. Empty if the object was added or removed.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// Hash of the value before the first change. Unset if there was no value.
+    #[prost(fixed64, optional, tag = "4")]
+    pub original: ::core::option::Option<u64>,
+    /// The user who made the latest change.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether the change came from an upload, rather than from an operation on one service.
+    #[prost(bool, tag = "6")]
+    pub uploaded: bool,
+}
+impl ::prost::Name for StackEdit {
+    const NAME: &'static str = "StackEdit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackEdit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackEdit".into()
     }
 }
 /// Singleton object with cluster-wide state. It never leaves the managers; the control API exposes
