@@ -21,7 +21,7 @@ LAYERS = {
     " network_change network_path payload_version raft_membership"
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history view watch"
-    " < access dispatch",
+    " < access dispatch stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
     "agent/engine/src": "host client_disconnect log_driver span < volume log_shipper < node"
     " < container < task < standalone < helper < build backup volume_steps < ops < grpc",

@@ -295,7 +295,16 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     // The caller knows where the files came from and fills this in.
     let source = String::new();
     let inactive = project.inactive.keys().map(|key| names.qualified_name(&key.name)).collect();
-    let spec = StackSpec { name, services, networks, volumes, payloads, source, inactive };
+    let spec = StackSpec {
+        name,
+        services,
+        networks,
+        volumes,
+        payloads,
+        source,
+        inactive,
+        ..StackSpec::default()
+    };
     ConvertedStack { spec, files, paths, builds }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod help;
 pub(crate) mod lazy_args;
 pub(crate) mod man_pages;
 pub(crate) mod platform;
+pub(crate) mod secret_choice;
 pub(crate) mod suggest;
 pub(crate) mod unsupported;
 pub(crate) mod volume_replicas;

@@ -107,6 +107,7 @@ async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
                         revision,
                         removing: false,
                         reserved: Default::default(),
+                        rollout: None,
                     }
                     .into();
                     let commit = raft.propose(vec![Change::Put { expected, object }]).await;

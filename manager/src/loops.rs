@@ -8,6 +8,7 @@ mod control;
 mod driver;
 mod jobs;
 mod liveness;
+mod rollouts;
 mod trace;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     vec![
         run("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         run("control", Box::new(control::ControlLoop::new())),
+        run("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
         run("membership", Box::new(membership::MembershipLoop::new(env))),
         run("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),

@@ -19,6 +19,8 @@ pub enum Feature {
     Ownership,
     /// Services can be stopped: they have a [`crate::v1::RunStatus`].
     RunStates,
+    /// Stacks record their rollout and the secret values of their project, and jobs can be skipped.
+    StackRollouts,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -43,6 +45,7 @@ impl Feature {
             Self::RestartAnnouncements => 9,
             Self::Ownership
             | Self::RunStates
+            | Self::StackRollouts
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails

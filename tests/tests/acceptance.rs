@@ -15,6 +15,7 @@ mod path_alert;
 mod peer_crash;
 mod platforms;
 mod postgres_recovery;
+mod postgres_rollback;
 mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;

@@ -25,6 +25,10 @@ use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stor
 pub struct DeployOptions {
     /// When to resolve image tags to digests.
     pub resolve: ResolvePolicy,
+    /// How the leader judges the deploy. Requires [`DeployState::follows_rollouts`].
+    pub rollout: Option<shoal_proto::v1::RolloutOptions>,
+    /// The choice for secrets that were rotated by hand.
+    pub secrets: shoal_proto::v1::SecretChoice,
     /// Whether to remove all services of the stack that the project does not define.
     pub prune: bool,
     /// Whether to use this host's project paths even if services have written to them elsewhere.
@@ -52,6 +56,12 @@ pub struct DeployState {
 }
 
 impl DeployState {
+    /// Returns whether the leader follows rollouts. It does not while a manager runs release 0.1.
+    #[must_use]
+    pub fn follows_rollouts(&self) -> bool {
+        shoal_proto::Feature::StackRollouts.is_in(self.stack.cluster_protocol)
+    }
+
     /// Reads the state for the stack `name`, which need not exist.
     ///
     /// # Errors
@@ -179,6 +189,8 @@ async fn prepare(
     };
     let request = DeployStackRequest {
         spec: Some(stack.spec.clone()),
+        rollout: options.rollout,
+        secrets: options.secrets.into(),
         prune: options.prune,
         registry_auths,
         relocate_paths: options.relocate_paths,

@@ -109,6 +109,8 @@ fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> Deplo
         } else {
             ResolvePolicy::Changed
         },
+        rollout: options.rollout,
+        secrets: options.secrets(),
         prune: options.prune,
         relocate_paths: false,
         volume_replicas: VolumeReplicas::Unspecified,

@@ -37,7 +37,8 @@ pub(super) fn read(deploy: &mut Section<'_>, key: &str, log: &mut Log) -> Option
         _ => UpdateOrder::StopFirst,
     });
     section.finish(log);
-    (config != UpdateConfig::default()).then_some(config)
+    // A rollback without a config follows the update config, so explicit defaults matter.
+    (key == ROLLBACK || config != UpdateConfig::default()).then_some(config)
 }
 
 fn ratio(text: &str) -> Result<f64, ValueError> {

@@ -9,14 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_proto::Timestamp;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::watch_event::Object;
 use shoal_proto::v1::{
-    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, UpdateState, WatchKind,
-    WatchRequest, WatchRolloutRequest,
+    AwaitedService, RolloutState, RolloutStatus, Service, ServiceProgress, Stack, StackRollout,
+    StackRolloutState, TaskState, UpdateState, WatchKind, WatchRequest, WatchRolloutRequest,
 };
 use tokio::time::Instant;
 use tokio_stream::StreamExt;
@@ -30,6 +29,7 @@ use crate::ui::{output, port_conflicts};
 const BLOCKED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Exit code after Ctrl-C (128 + SIGINT).
 const EXIT_INTERRUPTED: u8 = 130;
+const NOT_CONVERGED: &str = "services failed to converge";
 
 /// The error for a rollout that failed or timed out, as opposed to a failure to watch it.
 #[derive(Debug, thiserror::Error)]
@@ -68,21 +68,28 @@ pub(crate) async fn wait_for_rollout(
     services: Vec<AwaitedService>,
     options: WaitOptions,
 ) -> anyhow::Result<ExitCode> {
-    let code = watch_rollout(client, services.clone(), options).await?;
+    let code = watch_rollout(client, services.clone(), None, options).await?;
     if code == ExitCode::SUCCESS && !options.quiet {
         port_conflicts::report(client, services.iter().map(|one| one.name.as_str())).await;
     }
     Ok(code)
 }
 
-/// Waits like [`wait_for_rollout`], without the calls that look for port conflicts.
+/// Waits like [`wait_for_rollout`], without the calls that look for port conflicts. If `stack` has
+/// a rollout, reports the leader's result for it, including an automatic rollback.
 pub(crate) async fn watch_rollout(
     client: &mut Client,
     services: Vec<AwaitedService>,
+    stack: Option<&Stack>,
     options: WaitOptions,
 ) -> anyhow::Result<ExitCode> {
     let monitor = Some(proto_duration(options.monitor));
-    let mut reports = Reports { request: WatchRolloutRequest { services, monitor }, open: None };
+    let recorded = stack.and_then(|stack| Some((stack.id.clone(), stack.rollout.as_ref()?.number)));
+    let (stack_id, rollout_number) = recorded.unwrap_or_default();
+    let request = WatchRolloutRequest { services, monitor, stack_id, rollout_number };
+    let mut reports = Reports { request, open: None };
+    let stack = stack.and_then(|stack| stack.spec.as_ref()).map_or("", |spec| &spec.name);
+    let mut is_failure_shown = false;
     let mut display = if options.quiet { Display::None } else { Display::new() };
     let deadline =
         tokio::time::sleep(options.timeout.unwrap_or(Duration::from_secs(u32::MAX.into())));
@@ -107,7 +114,9 @@ pub(crate) async fn watch_rollout(
                 display.finish();
                 failure_logs::print(client, &reports.request.services, &last.services).await;
                 let timeout = options.timeout.unwrap_or_default();
-                return failed(&timeout_message(timeout, &reports.request.services, &last), &last.reasons);
+                let mut reasons = last.reasons.clone();
+                reasons.extend(skip_jobs_hint(&last));
+                return Err(failure(&timeout_message(timeout, &reports.request.services, &last), &reasons));
             }
             _ = &mut interrupt => {
                 display.finish();
@@ -118,6 +127,23 @@ pub(crate) async fn watch_rollout(
             let lines = warnings.iter().map(|warning| format!("warning: {name}: {warning}"));
             lines.filter(|line| printed.insert(line.clone())).for_each(|line| display.print(line));
         }
+        let undone = last.rollout.as_ref().filter(|rollout| {
+            rollout.options.is_some_and(|options| options.rollback_on_failure)
+                && !rollout.reasons.is_empty()
+        });
+        if let Some(rollout) = undone.filter(|_| !is_failure_shown) {
+            is_failure_shown = true;
+            display.finish();
+            failure_logs::print(client, &reports.request.services, &last.services).await;
+            output::print_error(&failure(NOT_CONVERGED, &rollout.reasons));
+            if rollout.state() != StackRolloutState::Failed {
+                output::line(format!(
+                    "Rolling back {stack} to revision {}",
+                    rollout.previous_revision
+                ))?;
+            }
+            display = if options.quiet { Display::None } else { Display::new() };
+        }
         display.show(&last.services);
         match last.state() {
             RolloutState::InProgress => {}
@@ -127,8 +153,11 @@ pub(crate) async fn watch_rollout(
             }
             RolloutState::Failed => {
                 display.finish();
+                if let Some(rollout) = undone {
+                    return Err(failure(&undo_message(stack, rollout), &rollout.rollback_reasons));
+                }
                 failure_logs::print(client, &reports.request.services, &last.services).await;
-                return failed("services failed to converge", &last.reasons);
+                return Err(failure(NOT_CONVERGED, &last.reasons));
             }
         }
     }
@@ -148,9 +177,34 @@ fn timeout_message(timeout: Duration, awaited: &[AwaitedService], last: &Rollout
     format!("timed out after {timeout:?} waiting for {}", names.join(", "))
 }
 
-fn failed(what: &str, reasons: &[String]) -> anyhow::Result<ExitCode> {
+/// Suggests `--skip-jobs` if a stack rollback still waits for a job.
+fn skip_jobs_hint(status: &RolloutStatus) -> Option<String> {
+    status.rollout.as_ref().filter(|rollout| rollout.restored_revision != 0)?;
+    let mut services = status.services.iter();
+    let job = services.find(|one| one.state() == TaskState::Complete && one.up < one.desired)?;
+    Some(format!("to roll back without {}, repeat the command with --skip-jobs", job.name))
+}
+
+/// Describes the end of a failed deploy with `--rollback-on-failure`.
+fn undo_message(stack: &str, rollout: &StackRollout) -> String {
+    match (rollout.state(), rollout.previous_revision) {
+        (StackRolloutState::RolledBack, revision) => {
+            format!("the deploy failed; {stack} was rolled back to revision {revision}")
+        }
+        (StackRolloutState::RollbackFailed, revision) => {
+            format!("the deploy failed, and so did the rollback of {stack} to revision {revision}")
+        }
+        (_, 0) => format!(
+            "nothing to roll back: stack {stack} is new, or this deploy did not change it; to undo \
+             an earlier deploy, run \"ctl stack rollback {stack}\""
+        ),
+        _ => format!("the deploy was not rolled back, because {stack} was stopped or removed"),
+    }
+}
+
+fn failure(what: &str, reasons: &[String]) -> anyhow::Error {
     let reasons = reasons.iter().map(|reason| format!("\n  {}", output::sanitize(brief(reason))));
-    bail!(RolloutFailed(format!("{what}{}", reasons.collect::<String>())))
+    RolloutFailed(format!("{what}{}", reasons.collect::<String>())).into()
 }
 
 /// Condenses a multi-line `subject: reason` message to one line.
@@ -305,8 +359,6 @@ impl Display {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::TaskState;
-
     use super::*;
 
     #[test]

@@ -34,6 +34,7 @@ pub mod scheduler;
 pub mod secrets_configs;
 pub mod settings;
 pub mod stack_history;
+pub mod stack_rollout;
 pub mod standalone_container;
 pub mod store;
 mod text;

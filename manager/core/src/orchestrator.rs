@@ -33,6 +33,7 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
+pub(crate) use dependency::one_shots;
 pub use leader_state::LeaderState;
 pub(crate) use placed::reconcile_placed;
 pub use rebalance::{rebalance, single_node_notes};
@@ -60,6 +61,12 @@ pub fn reconcile_service(
         // A stack stops its services itself, to order them.
         if service.stack.is_none() {
             run_state::reconcile(store, std::iter::once(service), context, changes);
+        }
+        return None;
+    }
+    if service.job.skipped {
+        for task in store.service_tasks(service.id) {
+            stop(task, TaskState::Shutdown, || "rolled back".to_owned(), context, changes);
         }
         return None;
     }
@@ -94,6 +101,9 @@ pub fn reconcile_stack(store: &Store, stack: &Stack, context: &Context<'_>, chan
 /// count as running, except in a job.
 #[must_use]
 pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
+    if service.job.skipped {
+        return ServiceCounts::default();
+    }
     if service.is_job() {
         let (completed, completions) = job::completions(store, service);
         let concurrent = match service.mode() {

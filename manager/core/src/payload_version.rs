@@ -34,7 +34,13 @@ pub(crate) fn add(
 /// Records the removal of unreferenced old versions.
 pub(crate) fn collect(store: &Store, changes: &mut Changes) {
     for payload in store.older_payloads(is_implicit) {
-        if store.users(Key::Payload(payload.id)).next().is_none() {
+        // The next deploy compares the project's value with the value that it last supplied.
+        let is_from_project = || {
+            let stack = payload.stack.and_then(|id| store.stack(id));
+            let id = stack.and_then(|stack| stack.spec.project_secrets.get(&payload.spec.name));
+            id == Some(&payload.id.to_string())
+        };
+        if store.users(Key::Payload(payload.id)).next().is_none() && !is_from_project() {
             changes.delete(&Object::Payload(Arc::clone(payload)));
         }
     }

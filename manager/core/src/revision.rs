@@ -191,6 +191,7 @@ fn has_failed(store: &Store, revision: &Revision, now: SystemTime) -> bool {
 /// Starts a new run of a job.
 pub fn begin_run(service: &mut Service, context: &Context<'_>) {
     service.job.iteration += 1;
+    service.job.skipped = false;
     service.job.started_at = Some(context.stamp());
     service.job.ended_at = None;
     service.job.message.clear();
@@ -217,6 +218,7 @@ pub fn with_spec(
     new.spec_version = version_of(store, old, &spec);
     new.last_spec_version = old.last_spec_version.max(new.spec_version);
     new.spec = Arc::new(spec);
+    new.job.skipped &= new.spec_version == old.spec_version && new.spec.schedule.is_none();
     if new.spec_version != old.spec_version {
         if !new.is_job() {
             new.update = UpdateStatus {
@@ -225,6 +227,7 @@ pub fn with_spec(
                 ..UpdateStatus::default()
             };
         } else if new.spec.schedule.is_none() || is_forced {
+            new.update = UpdateStatus::default();
             begin_run(&mut new, context);
         }
     }

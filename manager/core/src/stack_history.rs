@@ -8,6 +8,8 @@ mod diff;
 pub mod drift;
 mod fields;
 mod plan;
+mod revert;
+mod rollback;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -15,12 +17,14 @@ mod tests;
 use std::sync::Arc;
 
 use prost::Message;
-use shoal_proto::v1::{Author, ComposeProject, ObjectDiff, StackSource, StackSpec, UpdateState};
+use shoal_proto::v1::{
+    Author, ComposeProject, ObjectDiff, StackRolloutState, StackSource, StackSpec,
+};
 
 pub use plan::{PlanOptions, plan};
+pub use rollback::{RollbackOptions, changed_secrets, roll_back};
 
 use crate::clock_random::Context;
-use crate::deploy::{DeployError, DeploySummary, deploy_stack};
 use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};
 
 /// Maximum number of revisions kept per stack, including the current revision.
@@ -109,9 +113,14 @@ pub fn record(
 }
 
 /// Returns the revision that a rollback restores by default. It skips failed deploys, and the
-/// revisions that were restored after them.
+/// revisions that were restored after them. A rollback that has not succeeded is repeated.
 #[must_use]
 pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
+    if let Some(last) = stack.rollout.as_ref().filter(|last| last.restored_revision != 0)
+        && last.state() != StackRolloutState::Succeeded
+    {
+        return Some(last.restored_revision);
+    }
     let newest_first = || store.stack_revisions(stack.id).rev();
     let mut pairs = newest_first().skip(1).zip(newest_first());
     let found =
@@ -141,36 +150,6 @@ pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
     *source = (rest.encoded_len() <= MAX_SOURCE_BYTES).then_some(rest);
     let limit = MAX_SOURCE_BYTES >> 20;
     Some(format!("the compose source is not stored, because it exceeds {limit} MiB"))
-}
-
-/// Records the changes that return a stack to `revision`. `after_failure` raises an alert.
-///
-/// # Errors
-/// Fails like a deploy, for example if another service has taken one of the revision's ports.
-pub fn roll_back(
-    store: &Store,
-    revision: &StackRevision,
-    after_failure: bool,
-    context: &mut Context<'_>,
-    changes: &mut Changes,
-) -> Result<DeploySummary, DeployError> {
-    let spec = snapshot::with_data(store, &revision.snapshot);
-    let summary = deploy_stack(store, spec, true, context, changes)?;
-    for name in &summary.updated {
-        let started = changes.service_mut(name).map(|service| &mut service.update);
-        if let Some(update) = started.filter(|update| update.state() == UpdateState::Updating) {
-            update.set_state(UpdateState::RollingBack);
-            update.after_failure = after_failure;
-            update.message = format!("stack rolled back to revision {}", revision.id.number);
-        }
-    }
-    // The next deploy must not take services from other compose files for deleted services.
-    if let Some(stack) = changes.stack_mut() {
-        Arc::make_mut(&mut stack.spec).services.retain(|service| {
-            service.spec.as_ref().is_some_and(|spec| !revision.undeclared.contains(&spec.name))
-        });
-    }
-    Ok(summary)
 }
 
 /// Returns the differences between two revisions. `None` stands for an empty stack. `reveal`

@@ -283,6 +283,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
         revision: 1,
         removing: false,
         reserved: Default::default(),
+        rollout: None,
     }
 }
 

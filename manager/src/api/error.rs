@@ -55,6 +55,11 @@ pub(super) fn with_source_path(path: Option<String>, status: Status) -> Status {
     }
 }
 
+fn secret_conflict(message: String, names: &[String]) -> Status {
+    let status = Status::failed_precondition(message);
+    status.with_object(ErrorReason::SecretConflict, "secret", &names.join(", "))
+}
+
 pub(super) fn deploy_status(error: DeployError) -> Status {
     let message = error.to_string();
     match error {
@@ -88,6 +93,10 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::ReplicasDecided { .. }
         | DeployError::DataOnOtherNode { .. }
         | DeployError::NetworkInUse { .. } => Status::failed_precondition(message),
+        DeployError::RotatedSecrets { names } => secret_conflict(message, &names),
+        DeployError::RevertedSecrets { names, revision } => {
+            secret_conflict(message, &names).with_detail("revision", &revision.to_string())
+        }
         DeployError::Stale { .. } => Status::aborted(message),
         DeployError::Network(error) => not_found(error),
         DeployError::Addresses(error) => networks::to_status(error),

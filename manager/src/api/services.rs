@@ -83,12 +83,13 @@ impl Api {
         &self,
         request: RollbackServiceRequest,
     ) -> Result<RollbackServiceResponse, Status> {
-        let RollbackServiceRequest { service: name, revision } = request;
+        let secrets = request.secrets();
+        let RollbackServiceRequest { service: name, revision, .. } = request;
         let ((id, revision, unchanged), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
                 let revision =
-                    deploy::roll_back_service(store, service, revision, context, changes)
+                    deploy::roll_back_service(store, service, revision, secrets, context, changes)
                         .map_err(deploy_status)?;
                 Ok((service.id, revision, changes.is_empty()))
             })

@@ -6,15 +6,16 @@ use std::time::SystemTime;
 use shoal_core::clock_random::Context;
 use shoal_core::deploy::{DeployError, DeploySummary, WriterOptions};
 use shoal_core::image::registry_auth;
-use shoal_core::stack_history::{self, Cause, PlanOptions, drift};
+use shoal_core::stack_history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_core::upgrade::cluster_protocol;
-use shoal_core::{deploy, lookup};
-use shoal_proto::Feature;
+use shoal_core::{deploy, lookup, stack_rollout};
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
-    RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse, StackSource,
+    RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
+    RolloutOptions, SecretChoice, StackRollout, StackSource,
 };
+use shoal_proto::{Feature, StatusExt};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -30,7 +31,7 @@ static PLANS: Semaphore = Semaphore::const_new(1);
 /// A change to a whole stack, which can be committed or planned.
 pub(super) enum StackChange {
     Deploy(Box<DeployStackRequest>),
-    Rollback { target: Arc<StackRevision>, expected: u64, after_failure: bool },
+    Rollback { target: Arc<StackRevision>, expected: u64, request: RollbackStackRequest },
 }
 
 impl StackChange {
@@ -72,17 +73,49 @@ impl StackChange {
     ) -> Result<DeploySummary, Status> {
         match self {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
-            Self::Rollback { target, expected, after_failure } => {
+            Self::Rollback { target, expected, request } => {
                 check_revision(store, self.stack(), Some(*expected))?;
-                let mut summary =
-                    stack_history::roll_back(store, target, *after_failure, context, changes)
-                        .map_err(deploy_status)?;
-                let warnings =
-                    deploy::check_writers(store, WriterOptions::default(), context, changes);
-                summary.warnings.extend(warnings.map_err(deploy_status)?);
-                Ok(summary)
+                check_available(store, request.skip_jobs, "skipping jobs")?;
+                if !request.after_failure && !request.dry_run {
+                    let names = stack_history::changed_secrets(store, target);
+                    deploy::check_secret_rollback(names, target.id.number, request.secrets())
+                        .map_err(|error| {
+                            deploy_status(error).with_detail("current", &expected.to_string())
+                        })?;
+                }
+                let options = RollbackOptions {
+                    after_failure: request.after_failure,
+                    skip_jobs: request.skip_jobs,
+                    keep_secrets: request.secrets() == SecretChoice::Keep,
+                };
+                stack_history::roll_back(store, target, options, context, changes)
+                    .map_err(deploy_status)
             }
         }
+    }
+
+    /// Returns the parts of the rollout that the request determines.
+    fn rollout(&self) -> StackRollout {
+        match self {
+            Self::Deploy(request) => {
+                StackRollout { options: request.rollout, ..Default::default() }
+            }
+            Self::Rollback { target, request, .. } => StackRollout {
+                options: Some(RolloutOptions { monitor: request.monitor, ..Default::default() }),
+                restored_revision: target.id.number,
+                ..Default::default()
+            },
+        }
+    }
+}
+
+/// Rejects an option that is in use while a manager would ignore it.
+fn check_available(store: &Store, is_used: bool, option: &str) -> Result<(), Status> {
+    match is_used && !stack_rollout::is_available(store) {
+        true => Err(Status::failed_precondition(format!(
+            "{option} is not available until all managers are upgraded; see \"ctl status\""
+        ))),
+        false => Ok(()),
     }
 }
 
@@ -106,10 +139,15 @@ fn decide_deploy(
     };
     let to_status =
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
-    let mut summary = deploy::deploy_stack(store, spec.clone(), request.prune, context, changes)
-        .map_err(to_status)?;
+    check_available(store, request.rollout.is_some(), "setting rollout options")?;
+    let mut merged = spec.clone();
+    let notes =
+        deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
+    let mut summary =
+        deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
+    summary.notes.extend(notes);
     check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {
         // A client repeats its request if the leader failed before it responded.
         let next = request.expected_revision.map(|expected| expected.saturating_add(1));
@@ -146,15 +184,12 @@ fn response(
     undo: Option<u64>,
 ) -> Result<DeployStackResponse, Status> {
     let stack = lookup::stack(store, name).map_err(not_found)?;
-    let active = store.stack_services(stack.id).filter(|service| {
-        let name = &service.spec.name;
-        !service.removing && !summary.orphaned.contains(name) && !stack.spec.inactive.contains(name)
-    });
+    let active = stack_rollout::awaited_services(store, stack, &summary).into_iter();
     let awaited = active.map(|service| AwaitedService {
-        id: service.id.to_string(),
-        name: service.spec.name.clone(),
+        id: service.id,
+        name: service.name,
         spec_version: service.spec_version,
-        job_iteration: service.job.iteration,
+        job_iteration: service.job_iteration,
         since: Some(stack.meta.updated_at),
         // An update that was paused earlier fails the deploy too: the service does not match it.
         paused: false,
@@ -206,21 +241,22 @@ impl Api {
             })?,
             number => number,
         };
-        let change = StackChange::Rollback {
-            target: Arc::clone(find_revision(&store, stack, number)?),
-            expected: request.expected_revision.unwrap_or(stack.revision),
-            after_failure: request.after_failure,
-        };
-        let (plan, deployed) = match request.dry_run {
-            true => (self.plan_stack_change(change, request.reveal).await?.plan, None),
+        let target = Arc::clone(find_revision(&store, stack, number)?);
+        let changed_secrets = stack_history::changed_secrets(&store, &target);
+        let expected = request.expected_revision.unwrap_or(stack.revision);
+        let (is_dry_run, reveal) = (request.dry_run, request.reveal);
+        let change = StackChange::Rollback { target, expected, request };
+        let (plan, deployed) = match is_dry_run {
+            true => (self.plan_stack_change(change, reveal).await?.plan, None),
             false => (None, Some(self.commit_stack(change).await?)),
         };
-        Ok(RollbackStackResponse { restored_revision: number, deployed, plan })
+        Ok(RollbackStackResponse { restored_revision: number, deployed, plan, changed_secrets })
     }
 
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
         let origin = change.origin();
-        let after_failure = matches!(change, StackChange::Rollback { after_failure: true, .. });
+        let after_failure =
+            matches!(&change, StackChange::Rollback { request, .. } if request.after_failure);
         let cause = Cause {
             origin: &origin,
             author: self.author(),
@@ -239,7 +275,17 @@ impl Api {
                 changes,
             );
             summary.warnings.splice(..0, undone.map_err(conflict_status)?);
-            Ok((summary, undo.map_err(conflict_status)?))
+            let undo = undo.map_err(conflict_status)?;
+            let deployer = self.user.as_ref().filter(|user| !user.is_admin());
+            let rollout = StackRollout {
+                previous_revision: undo.unwrap_or(0),
+                author: self.author().cloned(),
+                access: deployer.map(|user| user.access.clone()),
+                ..change.rollout()
+            };
+            stack_rollout::begin(store, &summary, rollout, context, changes)
+                .map_err(conflict_status)?;
+            Ok((summary, undo))
         });
         let ((summary, undo), store) = committed.await?;
         response(&store, change.stack(), summary, undo)

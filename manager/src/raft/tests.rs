@@ -69,6 +69,7 @@ fn stack(number: u64) -> Stack {
         revision: 1,
         removing: false,
         reserved: Default::default(),
+        rollout: None,
     }
 }
 

@@ -61,3 +61,21 @@ mod tests {
         assert_eq!(task.spec().container().image, "web");
     }
 }
+
+impl crate::v1::StackPayload {
+    /// Returns the full name if this is a secret that the stack owns.
+    #[must_use]
+    pub fn own_secret(&self) -> Option<&str> {
+        let spec = self.spec.as_ref().filter(|_| !self.external)?;
+        (spec.kind() == crate::v1::PayloadKind::Secret).then_some(&spec.name)
+    }
+}
+
+impl crate::v1::StackRollout {
+    /// Returns whether the rollout has no result yet.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        use crate::v1::StackRolloutState::{InProgress, RollingBack};
+        matches!(self.state(), InProgress | RollingBack)
+    }
+}

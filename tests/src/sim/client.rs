@@ -117,7 +117,15 @@ impl Client {
             22 | 23 => {
                 let service = any_service(store, choice)?;
                 let number = choice.below(4);
-                deploy::roll_back_service(store, service, number, context, &mut changes).ok()?;
+                deploy::roll_back_service(
+                    store,
+                    service,
+                    number,
+                    shoal_proto::v1::SecretChoice::Replace,
+                    context,
+                    &mut changes,
+                )
+                .ok()?;
                 Some((Operation::Other, changes.into_vec()))
             }
             24 | 25 => {

@@ -75,6 +75,7 @@ impl Sim {
             revision: 1,
             removing: false,
             reserved: Default::default(),
+            rollout: None,
         };
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };

@@ -57,7 +57,9 @@ fn stack_is_planned_recorded_and_rolled_back() {
     assert_eq!(agent.must(&["stack", "history", "shop", "--source", "--revision", "1"]), FIRST);
 
     assert_has(&agent.must(&["stack", "rollback", "--dry-run", "shop"]), &["stop     shop_web.2"]);
-    agent.must(&["stack", "rollback", "--monitor", "0s", "shop"]);
+    let asked = agent.expect_exit(1, &["stack", "rollback", "shop"]).stderr;
+    assert_has(&asked, &["secret shop_key", "--keep-secrets", "--restore-secrets"]);
+    agent.must(&["stack", "rollback", "--restore-secrets", "--monitor", "0s", "shop"]);
     assert_eq!(key(), "old-value");
     let failed = run(1, "deploy --rollback-on-failure", &second.replace("sleep 1000", "/missing"));
     assert_has(&failed.stderr, &["was rolled back to revision 3"]);
@@ -69,7 +71,9 @@ fn stack_is_planned_recorded_and_rolled_back() {
     run(0, "plan --exit-code", FIRST);
 
     let with_sidecar = format!("{FIRST}  side: {{<<: *base, network_mode: 'service:cache'}}");
-    run(0, "deploy", &with_sidecar);
+    agent.must(&["secret", "update", "shop_key", &agent.file("rotated", "rotated-value")]);
+    assert_has(&run(0, "deploy", &with_sidecar).stderr, &["keeping secret shop_key"]);
+    assert_eq!(key(), "rotated-value");
     assert_has(
         &run(0, "plan", &with_sidecar.replace("999", "998")).stdout,
         &["restart  shop_side.1"],

@@ -65,7 +65,7 @@ pub(super) async fn update(
     let service = find(&mut api, &id).await?;
     let version = current_version(&query, service.meta)?;
     if choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])? {
-        let request = RollbackServiceRequest { service: service.id, revision: 0 };
+        let request = RollbackServiceRequest { service: service.id, ..Default::default() };
         api.client.control.rollback_service(request).await?;
         return Ok(Json(json!({ "Warnings": [] })));
     }

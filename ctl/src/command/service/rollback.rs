@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::Args;
-use shoal_proto::v1::RollbackServiceRequest;
+use shoal_proto::v1::{RollbackServiceRequest, SecretChoice};
 
 use super::wait::{MONITOR_PERIOD, Wait};
+use crate::cli::secret_choice::{self, RollbackSecrets};
 use crate::client::Client;
 use crate::ui::output;
 
@@ -22,13 +23,15 @@ pub(crate) struct Rollback {
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     #[command(flatten)]
+    secrets: RollbackSecrets,
+    #[command(flatten)]
     wait: Wait,
     /// Service name or ID
     service: String,
 }
 
 pub(super) async fn run(client: &mut Client, args: Rollback) -> anyhow::Result<ExitCode> {
-    roll_back(client, args.service, args.to, &args.wait).await
+    roll_back(client, args.service, args.to, &args.secrets, &args.wait).await
 }
 
 /// Rolls a service back to revision `to`, or to the previous revision if it is `None`.
@@ -36,11 +39,22 @@ pub(super) async fn roll_back(
     client: &mut Client,
     service: String,
     to: Option<u64>,
+    secrets: &RollbackSecrets,
     wait: &Wait,
 ) -> anyhow::Result<ExitCode> {
-    let request =
-        RollbackServiceRequest { service: service.clone(), revision: to.unwrap_or_default() };
-    let response = client.control.rollback_service(request).await?.into_inner();
+    let request = |(revision, secrets): (u64, SecretChoice)| RollbackServiceRequest {
+        service: service.clone(),
+        revision,
+        secrets: secrets.into(),
+    };
+    let first = request((to.unwrap_or_default(), secrets.choice()));
+    let response = match client.control.rollback_service(first).await {
+        Ok(response) => response,
+        Err(status) => {
+            client.control.rollback_service(request(secret_choice::ask(status)?)).await?
+        }
+    };
+    let response = response.into_inner();
     let Some(changed) = response.service else {
         bail!("service {service} was removed during the rollback");
     };

@@ -45,6 +45,8 @@ pub(crate) struct Update {
     /// Roll back to the previous revision (same as "ctl service rollback")
     #[arg(long)]
     rollback: bool,
+    #[command(flatten)]
+    rollback_secrets: crate::cli::secret_choice::RollbackSecrets,
     /// Suspend future runs of a scheduled job
     #[arg(long, conflicts_with = "resume_schedule")]
     suspend: bool,
@@ -101,7 +103,11 @@ pub(super) async fn run(client: &mut Client, args: Update) -> anyhow::Result<Exi
                 "--rollback cannot be combined with other changes; apply them in a separate update"
             );
         }
-        return rollback::roll_back(client, args.service, None, &args.wait).await;
+        return rollback::roll_back(client, args.service, None, &args.rollback_secrets, &args.wait)
+            .await;
+    }
+    if args.rollback_secrets.choice() != shoal_proto::v1::SecretChoice::Unspecified {
+        bail!("--keep-secrets and --restore-secrets require --rollback");
     }
     if args.image.is_some() {
         args.options.pin(client, &mut spec, Some(&old)).await;

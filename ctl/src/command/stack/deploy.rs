@@ -17,6 +17,7 @@ use super::files::{Files, LoadedStack};
 use super::project_source::report;
 use super::rollout::{WaitArgs, print_changes};
 use super::variables::is_on;
+use crate::cli::secret_choice;
 use crate::cli::volume_replicas::VolumeReplicasFlag;
 use crate::client::Client;
 use crate::command::ingress::report_routes;
@@ -88,9 +89,17 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "N")]
     expected_revision: Option<u64>,
 
-    /// Roll the whole stack back if it fails to converge or the timeout expires
-    #[arg(long, conflicts_with = "detach")]
+    /// Undo the deploy if it fails to converge or the timeout expires, even if ctl has exited
+    #[arg(long)]
     rollback_on_failure: bool,
+
+    /// Keep secrets that were rotated by hand, even if the project's value has changed too
+    #[arg(long, conflicts_with = "overwrite_secrets")]
+    keep_secrets: bool,
+
+    /// Replace secrets that were rotated by hand with the project's values
+    #[arg(long)]
+    overwrite_secrets: bool,
 
     #[command(flatten)]
     wait: WaitArgs,
@@ -137,7 +146,9 @@ impl Deploy {
         LoadedStack { source, stack }: &mut LoadedStack,
         tagging: Tagging,
     ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
-        let options = DeployOptions {
+        let mut options = DeployOptions {
+            rollout: None,
+            secrets: secret_choice::from_flags(self.keep_secrets, self.overwrite_secrets),
             resolve: self.resolve_image.into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
@@ -161,7 +172,15 @@ impl Deploy {
         if build_time > MAX_STATE_AGE {
             state = DeployState::fetch(client.clone(), name).await;
         }
-        Ok(ControlFlow::Continue((state?, options)))
+        let state = state?;
+        if state.follows_rollouts() {
+            options.rollout = Some(self.wait.rollout_options(self.rollback_on_failure));
+        } else if self.rollback_on_failure && self.wait.detach {
+            bail!(
+                "--rollback-on-failure cannot be combined with --detach until all managers are upgraded"
+            );
+        }
+        Ok(ControlFlow::Continue((state, options)))
     }
 
     fn orphan_policy(&self, stack: &Stack) -> anyhow::Result<OrphanPolicy> {
@@ -218,7 +237,11 @@ pub(super) async fn run(
         prompt_remove_orphans(client, &deployed.orphaned_services).await?;
     }
     match args.wait.wait(client, &deployed).await {
-        Err(error) if args.rollback_on_failure && error.is::<RolloutFailed>() => {
+        Err(error)
+            if args.rollback_on_failure
+                && !state.follows_rollouts()
+                && error.is::<RolloutFailed>() =>
+        {
             output::print_error(&error);
             undo(client, &args.wait, stack.spec.name, &deployed).await
         }
@@ -235,7 +258,7 @@ pub(super) async fn run(
     }
 }
 
-/// Rolls back a failed deploy, unless another deploy has followed it.
+/// Rolls back a failed deploy for managers of release 0.1, unless another deploy has followed it.
 async fn undo(
     client: &mut Client,
     wait: &WaitArgs,
@@ -253,9 +276,8 @@ async fn undo(
         stack: stack.clone(),
         revision,
         expected_revision: deployed.stack.as_ref().map(|stack| stack.revision),
-        dry_run: false,
-        reveal: false,
         after_failure: true,
+        ..RollbackStackRequest::default()
     };
     match wait.roll_back(client, request).await? {
         code if code == ExitCode::SUCCESS => {

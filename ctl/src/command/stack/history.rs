@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 
 use super::plan::{print_diff, print_plan};
 use super::rollout::WaitArgs;
+use crate::cli::secret_choice::RollbackSecrets;
 use crate::client::Client;
 use crate::ui::listing::{ListArgs, Row, Table};
 use crate::ui::{output, time};
@@ -98,17 +99,19 @@ fn row(revision: &StackRevisionSummary) -> Row {
     Row::new(revision.number.to_string(), fields)
 }
 
-/// Restore a stack's services, images, configs and secrets from an earlier revision.
+/// Deploy an earlier revision of a stack and wait for it to converge.
 ///
-/// Services that the revision does not have are removed. Data in volumes is not restored.
+/// Services are updated in dependency order, and those that the revision does not have are removed.
+/// If a secret would change, the command asks first. Backup policies and the data in volumes stay as
+/// they are.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  ctl stack rollback shop\n  ctl stack rollback shop --to 3 --dry-run"
+    after_help = "Examples:\n  ctl stack rollback shop\n  ctl stack rollback shop --to 3 --dry-run\n  ctl stack rollback shop --skip-jobs --keep-secrets"
 )]
 pub(crate) struct Rollback {
     /// Stack name
     stack: String,
-    /// Revision to restore [default: the previous revision]
+    /// Revision to restore [default: the previous revision, or the target of an unfinished rollback]
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     to: Option<u64>,
     /// Show what would change, without changing anything
@@ -117,6 +120,11 @@ pub(crate) struct Rollback {
     /// Show environment values in the changes
     #[arg(long, requires = "dry_run")]
     reveal: bool,
+    /// Do not run jobs and one-shot dependencies, such as migrations, again
+    #[arg(long)]
+    skip_jobs: bool,
+    #[command(flatten)]
+    secrets: RollbackSecrets,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -128,6 +136,8 @@ impl Rollback {
             revision: self.to.unwrap_or(0),
             dry_run: self.dry_run,
             reveal: self.reveal,
+            skip_jobs: self.skip_jobs,
+            secrets: self.secrets.choice().into(),
             ..RollbackStackRequest::default()
         };
         if !self.dry_run {

@@ -4,18 +4,27 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::duration;
-use shoal_proto::v1::{DeployStackResponse, RenamedService, RollbackStackRequest};
+use shoal_proto::v1::{
+    DeployStackResponse, GetDeployStateRequest, RenamedService, RollbackStackRequest,
+    RolloutOptions,
+};
+use shoal_proto::{Feature, StatusExt};
 
+use crate::cli::secret_choice;
 use crate::client::Client;
-use crate::ui::output;
-use crate::ui::rollout_progress::{WaitOptions, wait_for_rollout, watch_rollout};
+use crate::ui::rollout_progress::{WaitOptions, watch_rollout};
+use crate::ui::{output, port_conflicts};
+
+/// Time for the leader to report that a rollout has timed out, including an election.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Args)]
 pub(super) struct WaitArgs {
     /// Exit immediately instead of waiting for the services to converge
     #[arg(short, long)]
-    detach: bool,
+    pub(super) detach: bool,
 
     /// Suppress progress output
     #[arg(short, long)]
@@ -31,6 +40,15 @@ pub(super) struct WaitArgs {
 }
 
 impl WaitArgs {
+    /// Returns the options for the leader. Without a rollback, the timeout only ends the wait.
+    pub(super) fn rollout_options(&self, rollback_on_failure: bool) -> RolloutOptions {
+        RolloutOptions {
+            monitor: Some(proto_duration(self.monitor)),
+            rollback_on_failure,
+            timeout: rollback_on_failure.then(|| proto_duration(self.timeout)),
+        }
+    }
+
     pub(super) async fn wait(
         &self,
         client: &mut Client,
@@ -39,23 +57,46 @@ impl WaitArgs {
         if self.detach {
             return Ok(ExitCode::SUCCESS);
         }
-        let timeout = (!self.timeout.is_zero()).then_some(self.timeout);
-        let options = WaitOptions { timeout, monitor: self.monitor, quiet: self.quiet };
-        // Without a new port, the search for conflicts is not worth a remote round trip.
-        match client.is_remote && deployed.created.is_empty() && deployed.updated.is_empty() {
-            true => watch_rollout(client, deployed.awaited.clone(), options).await,
-            false => wait_for_rollout(client, deployed.awaited.clone(), options).await,
+        let stack = deployed.stack.as_ref();
+        let mut timeout = (!self.timeout.is_zero()).then_some(self.timeout);
+        if stack.and_then(|stack| stack.rollout.as_ref()?.options?.timeout).is_some() {
+            // The leader times the deploy and then its rollback. This limit covers a lost quorum.
+            let extra = self.monitor.saturating_add(VERDICT_TIMEOUT);
+            timeout = timeout.map(|limit| limit.saturating_add(extra).saturating_mul(2));
         }
+        let options = WaitOptions { timeout, monitor: self.monitor, quiet: self.quiet };
+        let code = watch_rollout(client, deployed.awaited.clone(), stack, options).await?;
+        // Without a new port, the search for conflicts is not worth a remote round trip.
+        let is_unchanged = deployed.created.is_empty() && deployed.updated.is_empty();
+        if code == ExitCode::SUCCESS && !self.quiet && !(client.is_remote && is_unchanged) {
+            port_conflicts::report(client, deployed.awaited.iter().map(|one| &*one.name)).await;
+        }
+        Ok(code)
     }
 
     /// Rolls a stack back and waits for it.
     pub(super) async fn roll_back(
         &self,
         client: &mut Client,
-        request: RollbackStackRequest,
+        mut request: RollbackStackRequest,
     ) -> anyhow::Result<ExitCode> {
         let name = request.stack.clone();
-        let response = client.stacks.rollback_stack(request).await?.into_inner();
+        let state = client.stacks.get_deploy_state(GetDeployStateRequest { stack: name.clone() });
+        let state = state.await?.into_inner();
+        request.monitor = Feature::StackRollouts
+            .is_in(state.cluster_protocol)
+            .then(|| proto_duration(self.monitor));
+        let response = match client.stacks.rollback_stack(request.clone()).await {
+            Ok(response) => response.into_inner(),
+            Err(status) => {
+                // The answer applies only to the state in which the question was asked.
+                request.expected_revision =
+                    status.detail("current").and_then(|text| text.parse().ok());
+                let (revision, choice) = secret_choice::ask(status)?;
+                (request.revision, request.secrets) = (revision, choice.into());
+                client.stacks.rollback_stack(request).await?.into_inner()
+            }
+        };
         output::line(format!("Rolling back {name} to revision {}", response.restored_revision))?;
         let deployed = response.deployed.unwrap_or_default();
         print_changes(&deployed)?;

@@ -58,6 +58,7 @@ async fn print_for_service(
 fn is_up_to_date(task: &Task, service: &AwaitedService) -> bool {
     let state = task.status.as_ref().map_or(TaskState::New, |status| status.state());
     task.spec_version == service.spec_version
+        && task.desired_state() <= TaskState::Running
         && matches!(state, TaskState::Running | TaskState::Complete)
 }
 

@@ -540,9 +540,9 @@ fn network_is_retained_while_revision_references_it() {
     assert!(is_there(&leader));
 
     let web = (**leader.cluster.store.service_by_name("app_web").unwrap()).clone();
-    let (back, changes) = leader
-        .cluster
-        .propose(|store, context, changes| roll_back_service(store, &web, 0, context, changes));
+    let (back, changes) = leader.cluster.propose(|store, context, changes| {
+        roll_back_service(store, &web, 0, shoal_proto::v1::SecretChoice::Replace, context, changes)
+    });
     assert_eq!(back, Ok(1));
     leader.commit(changes);
     leader.settle();

@@ -16,6 +16,28 @@ pub enum DeployError {
     /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
+    /// Secrets have changed both in the cluster and in the project.
+    #[error(
+        "secret {} was rotated by hand, and the project has yet another value; pass --keep-secrets \
+         to keep the cluster's value, or --overwrite-secrets to use the project's",
+        names.join(", ")
+    )]
+    RotatedSecrets {
+        /// Full names of the secrets.
+        names: Vec<String>,
+    },
+    /// A rollback would give secrets their earlier values.
+    #[error(
+        "rolling back to revision {revision} would change secret {}; run the rollback in ctl with \
+         --keep-secrets to keep the current value, or --restore-secrets to restore the earlier value",
+        names.join(", ")
+    )]
+    RevertedSecrets {
+        /// Full names of the secrets.
+        names: Vec<String>,
+        /// The revision to restore.
+        revision: u64,
+    },
     /// Several replicas would write to a volume, and no choice says whether they share it.
     #[error(
         "service {service}: {replicas} replicas would write to volume {volume}, which exists on \

@@ -51,6 +51,7 @@ pub fn join_labeled_stack(
         revision: 0,
         removing: false,
         reserved: Default::default(),
+        rollout: None,
     });
     if stack.removing {
         return Err(DeployError::Removing { name });

@@ -156,7 +156,7 @@ mod tests {
         // A rollback restores the old image but not the old name.
         let front = Arc::clone(front);
         let back = cluster.commit(|store, context, changes| {
-            roll_back_service(store, &front, 0, context, changes)
+            roll_back_service(store, &front, 0, Default::default(), context, changes)
         });
         back.unwrap();
         let front = cluster.store.service_by_name("app_front").unwrap();

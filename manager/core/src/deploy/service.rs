@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use shoal_proto::net::port::canonicalize;
 use shoal_proto::v1::{
-    ContainerSpec, NetworkAttachmentSpec, NetworkSpec, ServiceSpec, service_mode,
+    ContainerSpec, NetworkAttachmentSpec, NetworkSpec, SecretChoice, ServiceSpec, service_mode,
 };
 use shoal_proto::{NetworkId, ServiceId};
 
 use super::conflicts::check_claims;
 use super::network_mode::{self, mode_of};
-use super::{DeployError, network_attachments, restart_dependents, routes, validate};
+use super::{DeployError, network_attachments, protections, restart_dependents, routes, validate};
 use crate::clock_random::Context;
 use crate::store::{Changes, Network, Service, Store};
 use crate::{allocator, lookup, revision, secrets_configs};
@@ -121,12 +121,13 @@ pub fn update_service(
 ///
 /// # Errors
 ///
-/// Returns an error if the revision does not exist, its ports or container name are in use, or the
-/// service is being removed.
+/// Returns an error if the revision does not exist, its ports or container name are in use, the
+/// service is being removed, or a secret would change and `secrets` makes no choice.
 pub fn roll_back_service(
     store: &Store,
     service: &Service,
     number: u64,
+    secrets: SecretChoice,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<u64, DeployError> {
@@ -148,7 +149,13 @@ pub fn roll_back_service(
             })?
         }
     };
-    let new = revision::roll_back_to(store, service, revision, "requested by user", context);
+    let mut revision = (**revision).clone();
+    if secrets != SecretChoice::Replace {
+        let (current, restored) = ((*service.spec).clone(), Arc::make_mut(&mut revision.spec));
+        let names = protections::keep_service_secrets(store, current, restored);
+        protections::check_secret_rollback(names, revision.id.number, secrets)?;
+    }
+    let new = revision::roll_back_to(store, service, &revision, "requested by user", context);
     check_claims(store, &new.service.spec)?;
     if new.service.spec_version != service.spec_version {
         restart_dependents::restart_dependents(store, service, context, changes);

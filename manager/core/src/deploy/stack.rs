@@ -77,12 +77,22 @@ pub fn deploy_stack(
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let mut warnings = semantics::change_warnings(store, &spec);
     warnings.extend(super::traefik::placement_warning(store, &spec));
+    warnings
+        .extend(old.iter().flat_map(|old| super::protections::backup_warnings(&old.spec, &spec)));
     let networks = pass.networks(&mut warnings)?;
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
     deployed.warnings.extend(warnings);
     let mut spec = spec;
+    for declared in spec.payloads.iter().filter(|declared| declared.own_secret().is_some()) {
+        if let Some((id, name)) = payloads.get(&(PayloadKind::Secret, declared.key.clone())) {
+            spec.project_secrets.entry(name.clone()).or_insert_with(|| id.to_string());
+        }
+    }
+    if !shoal_proto::Feature::StackRollouts.is_in(crate::upgrade::cluster_protocol(store)) {
+        spec.project_secrets.clear();
+    }
     // Payload data is stored in separate objects.
     for declared in &mut spec.payloads {
         (declared.data, declared.keep_data) = (Vec::new(), !declared.external);
@@ -97,6 +107,7 @@ pub fn deploy_stack(
                 revision: 1,
                 removing: false,
                 reserved: Default::default(),
+                rollout: None,
             },
         ),
         Some(old) => changes.update(

@@ -556,7 +556,7 @@ fn unknown_revision_error_lists_available_revisions() {
         (7, "service web has no revision 7; available revisions: 1"),
     ] {
         let (refused, _) = cluster.propose(|store, context, changes| {
-            roll_back_service(store, &web, number, context, changes)
+            roll_back_service(store, &web, number, Default::default(), context, changes)
         });
         assert_eq!(refused.unwrap_err().to_string(), expected);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::v1::{Dependency, DependencyCondition, Health, TaskState};
+use shoal_proto::v1::{Dependency, DependencyCondition, Health, StackSpec, TaskState};
 
 use super::global;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
@@ -29,16 +29,26 @@ pub(super) fn unsatisfiable(store: &Store, service: &Service) -> Option<String> 
     Some(format!("waiting for {} to be healthy, but it has no health check", unchecked.service))
 }
 
+/// Returns whether another service of the stack waits for `service` to complete.
+pub(super) fn is_one_shot(store: &Store, service: &Service) -> bool {
+    let stack = service.stack.and_then(|id| store.stack(id));
+    stack.is_some_and(|stack| one_shots(&stack.spec).any(|name| name == service.spec.name))
+}
+
+/// Returns the full names of the services, such as migrations, whose completion others wait for.
+pub(crate) fn one_shots(stack: &StackSpec) -> impl Iterator<Item = &str> {
+    let all = stack.services.iter().flat_map(|one| &one.spec).flat_map(|spec| &spec.depends_on);
+    all.filter(|one| one.condition() == DependencyCondition::Completed).map(|one| &*one.service)
+}
+
 /// Returns the tasks of the service's current spec version or job run.
 fn current_tasks<'a>(
     store: &'a Store,
     service: &'a Service,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
-    let tasks = store.service_tasks(service.id).filter(|task| !service.has_retired(task));
-    tasks.filter(|task| match service.is_job() {
-        true => task.job_iteration == service.job.iteration,
-        false => task.spec_version == service.spec_version,
-    })
+    store
+        .service_tasks(service.id)
+        .filter(|task| service.is_current(task) && !service.has_retired(task))
 }
 
 fn first_unmet(store: &Store, service: &Service) -> Option<String> {
@@ -60,7 +70,7 @@ fn is_met(store: &Store, dependency: &Dependency) -> bool {
         return !dependency.required;
     };
     // As in Compose, a dependency with zero replicas satisfies every condition.
-    if other.mode() == ServiceMode::Replicated(0) {
+    if other.mode() == ServiceMode::Replicated(0) || other.job.skipped {
         return true;
     }
     // A scheduled job counts as started even between runs.

@@ -33,6 +33,9 @@ pub(crate) struct Diagnosis<'a> {
 }
 
 pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime) -> Diagnosis<'a> {
+    if service.job.skipped {
+        return Diagnosis::default();
+    }
     let has_finished = service.is_job() && service.job.ended_at.is_some();
     let has_failed_run =
         has_finished && !service.job.message.is_empty() && !job::has_succeeded(store, service);

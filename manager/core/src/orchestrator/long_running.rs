@@ -211,9 +211,11 @@ impl SlotPass<'_> {
         self.is_current(task) && task.meta.created_version >= began
     }
 
-    /// Returns whether the task is still preparing and will be held at `Ready`.
+    /// Returns whether the task is held at `Ready`, and is still preparing or waits for a dependency.
     fn is_held(&self, task: &Task) -> bool {
-        task.desired == TaskState::Ready && task.state() < TaskState::Ready
+        task.desired == TaskState::Ready
+            && (task.state() < TaskState::Ready
+                || self.unmet(Some(task), task.spec_version).is_some())
     }
 
     /// Returns whether this is a start-first task that is not healthy yet.
@@ -457,17 +459,20 @@ impl SlotPass<'_> {
         }
     }
 
-    /// Returns the unmet dependency for a task of `spec_version`. As in Compose, restarts of a spec
-    /// that has already run do not wait for dependencies.
+    /// Returns the unmet dependency for a task of `spec_version`. As in Compose, restarts do not wait
+    /// for dependencies. The return to a spec after another spec has run is not a restart.
     fn unmet(&self, own: Option<&Task>, spec_version: u64) -> Option<&str> {
-        let has_run = |other: &&Arc<Task>| {
-            let is_own = own.is_some_and(|own| own.id == other.id);
-            !is_own
-                && other.spec_version == spec_version
-                && other.had_container()
-                && !self.pass.service.has_retired(other)
+        let reason = self.pass.unmet?;
+        let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
+        let mut ran = others
+            .filter(|other| other.had_container() && !self.pass.service.has_retired(other))
+            .map(|other| other.spec_version);
+        let service = self.pass.service;
+        let is_restart = match spec_version == service.spec_version && !service.is_updated() {
+            true => ran.next_back() == Some(spec_version),
+            false => ran.any(|version| version == spec_version),
         };
-        self.pass.unmet.filter(|_| !self.tasks.iter().any(has_run))
+        (!is_restart).then_some(reason)
     }
 
     /// Describes what prevents a task of `spec_version` from starting, if anything.

@@ -16,10 +16,10 @@ use crate::revision;
 use crate::store::{Changes, Node, Revision, Service, ServiceMode, Store};
 
 /// Time allowed for the nodes to report a conflict for a new ingress port.
-pub const PORT_REPORT_DELAY: Duration = Duration::from_secs(3);
+pub(super) const PORT_REPORT_DELAY: Duration = Duration::from_secs(3);
 /// How long a port conflict must last to fail a rollout. A report can be outdated for up to 10
 /// seconds, until the node retries the port.
-pub const PORT_CONFLICT_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const PORT_CONFLICT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A conflict and the node that reports it.
 pub(super) type Reported<'a> = (&'a Node, &'a PortConflict);

@@ -6,6 +6,7 @@
 
 mod ports;
 mod stopped;
+mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use super::{dependency, global, job, new_ports, replicated};
 use crate::network_change;
 use crate::store::{Service, ServiceMode, Slot, Store, Task};
 
-pub use super::new_ports::{PORT_CONFLICT_TIMEOUT, PORT_REPORT_DELAY};
 pub use ports::{awaits_port_rollback, has_new_ingress_port, port_conflicts, port_rollback_hint};
+pub use tracker::Tracker;
 
 /// The service state to wait for, captured immediately after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,7 +85,8 @@ pub fn evaluate(
     if let Some(result) = stopped::evaluate(store, service, awaited) {
         return result;
     }
-    if service.spec.schedule.is_some() {
+    let is_skipped = service.job.skipped && service.spec_version == awaited.spec_version;
+    if service.spec.schedule.is_some() || is_skipped {
         return (RolloutOutcome::Converged, None);
     }
     if let Some(network) = network_change::pending_for(store, service) {
@@ -139,6 +141,8 @@ struct View<'a> {
     wanted: DesiredSlots,
     /// Whether the update remains paused, so that tasks of all spec versions count.
     is_left_paused: bool,
+    /// Whether the tasks must complete, rather than keep running.
+    must_complete: bool,
 }
 
 impl<'a> View<'a> {
@@ -161,7 +165,8 @@ impl<'a> View<'a> {
         let state = service.update.state();
         let is_paused = matches!(state, UpdateState::Paused | UpdateState::RollbackPaused);
         let is_left_paused = is_paused && awaited.is_paused;
-        Self { store, service, awaited, now, slots, wanted, is_left_paused }
+        let must_complete = service.is_job() || dependency::is_one_shot(store, service);
+        Self { store, service, awaited, now, slots, wanted, is_left_paused, must_complete }
     }
 
     fn name(&self) -> &str {
@@ -170,10 +175,7 @@ impl<'a> View<'a> {
 
     /// Returns whether the task belongs to the current spec version or job run.
     fn is_newest(&self, task: &Task) -> bool {
-        match self.service.is_job() {
-            true => task.job_iteration == self.service.job.iteration,
-            false => self.is_left_paused || task.spec_version == self.service.spec_version,
-        }
+        self.service.is_current(task) || self.is_left_paused
     }
 
     /// Returns whether the task is neither terminated nor lost.
@@ -190,7 +192,10 @@ impl<'a> View<'a> {
         let is_job = self.service.is_job();
         self.in_slot(slot).filter(|task| self.is_newest(task)).any(|task| match task.state() {
             TaskState::Running => {
-                !is_job && task.is_healthy() && task.is_live() && !self.store.is_lost(task)
+                !self.must_complete
+                    && task.is_healthy()
+                    && task.is_live()
+                    && !self.store.is_lost(task)
             }
             TaskState::Complete => is_job || is_done(task),
             _ => false,
@@ -222,7 +227,11 @@ impl<'a> View<'a> {
         let progress = (desired > 0 || !self.service.is_global()).then(|| Progress {
             up,
             desired,
-            state: if self.is_done() { TaskState::Complete } else { TaskState::Running },
+            state: if self.must_complete || self.is_done() {
+                TaskState::Complete
+            } else {
+                TaskState::Running
+            },
             activity: self.activity(),
         });
         (self.outcome(up == desired), progress)

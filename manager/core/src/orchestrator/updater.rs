@@ -35,6 +35,8 @@ const PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 pub(super) enum RollbackBlocked {
     #[error("there is no earlier revision")]
     NoEarlierRevision,
+    #[error("its earlier version would run again, and release the services that wait for it")]
+    OneShot,
     #[error("port {port} is now used by service {owner}")]
     PortInUse { port: u32, owner: String },
     #[error("port {0} is now used by the HTTP ingress")]
@@ -71,8 +73,8 @@ struct UpdateRules {
 }
 
 impl UpdateRules {
-    fn from_config(config: Option<&UpdateConfig>) -> Self {
-        let config = config.copied().unwrap_or_default();
+    fn from_config(config: Option<UpdateConfig>) -> Self {
+        let config = config.unwrap_or_default();
         let or = |set: &Option<shoal_proto::ProtoDuration>, default| {
             set.as_ref().map_or(default, std_duration)
         };
@@ -144,9 +146,15 @@ fn is_rollback(service: &Service) -> bool {
     matches!(service.update.state(), UpdateState::RollingBack | UpdateState::RollbackPaused)
 }
 
-/// Returns the config of the service's current update or rollback.
-fn config(service: &Service) -> Option<&UpdateConfig> {
-    if is_rollback(service) { &service.spec.rollback } else { &service.spec.update }.as_ref()
+/// Returns the config of the service's current update or rollback. Unlike in Swarm, a rollback
+/// without its own config follows the update config, so that it is as safe as the update.
+fn config(service: &Service) -> Option<UpdateConfig> {
+    let spec = &service.spec;
+    if !is_rollback(service) {
+        return spec.update;
+    }
+    let failure_action = UpdateFailureAction::Pause.into();
+    spec.rollback.or(spec.update.map(|update| UpdateConfig { failure_action, ..update }))
 }
 
 /// Returns whether new tasks start before old tasks stop.
@@ -160,7 +168,7 @@ pub(super) fn may_overlap(service: &Service) -> bool {
 /// another healthy task.
 pub(crate) fn is_safe_to_resume(store: &Store, service: &Service, now: SystemTime) -> bool {
     let (new, old): (Vec<&Arc<Task>>, Vec<_>) =
-        store.service_tasks(service.id).partition(|task| task.spec_version == service.spec_version);
+        store.service_tasks(service.id).partition(|task| service.is_current(task));
     let period = UpdateRules::from_config(config(service)).monitor.max(revision::STABLE_PERIOD);
     let is_stable = |task: &Task| {
         let since = task.status.since.as_ref().map_or(now, system_time);
@@ -329,7 +337,7 @@ impl Updater<'_> {
             return match slots::last(self.service, tasks) {
                 None => Stage::Empty,
                 // The task completed as intended.
-                Some(last) if self.is_current(last) && is_done(last) => Stage::Good,
+                Some(last) if self.service.is_current(last) && is_done(last) => Stage::Good,
                 Some(last) if self.is_current(last) && self.is_given_up(last) => {
                     Stage::Failed(explain(last), None)
                 }
@@ -514,6 +522,9 @@ impl Updater<'_> {
     /// Returns the revision to roll back to, or the reason why a rollback is impossible.
     fn rollback_target(&self) -> Result<&Revision, RollbackBlocked> {
         let (store, service) = (self.store, self.service);
+        if super::dependency::is_one_shot(store, service) {
+            return Err(RollbackBlocked::OneShot);
+        }
         let earlier = revision::rollback_target(store, service);
         let earlier = earlier.ok_or(RollbackBlocked::NoEarlierRevision)?;
         check_rollback(store, service, earlier)?;

@@ -138,8 +138,16 @@ fn rollback_restores_old_version() {
     cluster.put(done);
     assert_eq!(collected(&mut cluster), [1, 2]);
     let service = web(&cluster.store);
-    let back = cluster
-        .commit(|store, context, changes| roll_back_service(store, &service, 0, context, changes));
+    let back = cluster.commit(|store, context, changes| {
+        roll_back_service(
+            store,
+            &service,
+            0,
+            shoal_proto::v1::SecretChoice::Replace,
+            context,
+            changes,
+        )
+    });
     assert_eq!((back, version_of_web(&cluster.store)), (Ok(1), 1));
 }
 

@@ -102,6 +102,7 @@ pub fn record_deploy(
     let current = in_effect(old.entries.clone(), &before);
     let (mut entries, replaced): (Vec<_>, Vec<_>) = current.into_iter().partition(|edit| {
         is_upload && edit.uploaded
+            || cause.after_failure && !edit.uploaded
             || is_kept_scale(&next, stack, edit)
             || restored.is_none() && is_orphan(&next, stack, edit)
     });

@@ -3,6 +3,7 @@
 use shoal_proto::v1::{ContainerSpec, PayloadKind, PayloadReference, PayloadSpec, StackPayload};
 
 use super::*;
+use crate::deploy::deploy_stack;
 use crate::testing::{Cluster, declared, stack_spec};
 
 const CAUSE: Cause<'_> =
@@ -60,7 +61,7 @@ fn rollback_restores_the_secret_and_keeps_tasks_that_still_have_it() {
     deploy(&mut cluster, &with_secret("new"));
     let first = revisions(&cluster).remove(0);
     cluster.commit(|store, context, changes| {
-        roll_back(store, &first, false, context, changes).unwrap()
+        roll_back(store, &first, RollbackOptions::default(), context, changes).unwrap()
     });
     let secret = cluster.store.newest_payload(PayloadKind::Secret, "app_key").unwrap();
     assert_eq!(&*secret.data, b"old");

@@ -419,6 +419,7 @@ impl From<&Stack> for v1::Stack {
             removing: stack.removing,
             reserved: (stack.reserved != v1::StackReservations::default())
                 .then(|| stack.reserved.clone()),
+            rollout: stack.rollout.clone(),
         }
     }
 }
@@ -434,6 +435,7 @@ impl TryFrom<v1::Stack> for Stack {
             revision: stack.revision,
             removing: stack.removing,
             reserved: stack.reserved.unwrap_or_default(),
+            rollout: stack.rollout,
         })
     }
 }

@@ -221,6 +221,18 @@ impl Service {
         matches!(self.mode(), ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob)
     }
 
+    /// Returns whether `task` belongs to the current spec or job run. A rollback reuses an earlier
+    /// spec version, so tasks that were retired in that version's earlier life do not count.
+    #[must_use]
+    pub fn is_current(&self, task: &Task) -> bool {
+        if self.is_job() {
+            return task.job_iteration == self.job.iteration;
+        }
+        task.spec_version == self.spec_version
+            && (task.desired <= TaskState::Running
+                || task.meta.created_version >= self.update.started_version)
+    }
+
     /// Returns whether no update or rollback is in progress or paused.
     #[must_use]
     pub fn is_updated(&self) -> bool {
@@ -635,6 +647,8 @@ pub struct Stack {
     pub removing: bool,
     /// Host names and ports that the stack owns but does not use. The store adds them.
     pub reserved: shoal_proto::v1::StackReservations,
+    /// The latest deploy or rollback. See [`crate::stack_rollout`].
+    pub rollout: Option<shoal_proto::v1::StackRollout>,
 }
 
 /// One immutable version of a secret, config, project file tree, credential, or cluster registry

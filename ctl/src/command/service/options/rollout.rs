@@ -153,6 +153,10 @@ impl RollbackConfigArgs {
             max_failure_ratio: self.rollback_max_failure_ratio,
             progress_deadline: self.rollback_progress_deadline,
         };
+        // A rollback without a config follows the update config, so explicit defaults matter.
+        if overrides.order.is_some() || overrides.max_failure_ratio.is_some() {
+            config.get_or_insert_default();
+        }
         overrides.apply(config);
     }
 }

@@ -70,8 +70,9 @@ fn update_and_rollback_restart_dependents() {
     updated.expect("the update is valid");
     assert_eq!(versions(&cluster), [2, 2, 2]);
     let db = service(&cluster, "app_db").clone();
-    let back = cluster
-        .commit(|store, context, changes| roll_back_service(store, &db, 0, context, changes));
+    let back = cluster.commit(|store, context, changes| {
+        roll_back_service(store, &db, 0, Default::default(), context, changes)
+    });
     back.expect("an earlier revision exists");
     assert_eq!(versions(&cluster), [1, 3, 3]);
 }

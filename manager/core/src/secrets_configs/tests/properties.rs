@@ -104,7 +104,14 @@ fn collects_exactly_the_unused_versions() {
                 }
                 (5, Some(service)) => {
                     let (back, changes) = cluster.propose(|store, context, changes| {
-                        roll_back_service(store, &service, 0, context, changes)
+                        roll_back_service(
+                            store,
+                            &service,
+                            0,
+                            shoal_proto::v1::SecretChoice::Replace,
+                            context,
+                            changes,
+                        )
                     });
                     if back.is_ok() {
                         cluster.apply(changes);

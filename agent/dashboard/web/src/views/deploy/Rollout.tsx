@@ -10,7 +10,7 @@ import {
   type DeployStackResponse,
   RolloutState,
   type RolloutStatus,
-  type Stack,
+  type Stack, StackRolloutState,
 } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
@@ -20,7 +20,7 @@ import { Badge } from "@/ui/Badge";
 import { IconButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { Meter } from "@/ui/Meter";
-import { Loaded, Notices } from "@/ui/states";
+import { Loaded, Notice, Notices } from "@/ui/states";
 
 /** How long tasks must stay up before a rollout counts as complete. */
 const MONITOR_PERIOD = { seconds: 2n };
@@ -31,6 +31,13 @@ const STATES: Record<RolloutState, Status> = {
   [RolloutState.IN_PROGRESS]: { tone: "busy", label: "In progress" },
   [RolloutState.DONE]: { tone: "good", label: "Complete" },
   [RolloutState.FAILED]: { tone: "bad", label: "Failed" },
+};
+
+const FAILURES: Partial<Record<StackRolloutState, string>> = {
+  [StackRolloutState.FAILED]: "failed",
+  [StackRolloutState.ROLLING_BACK]: "failed and is being rolled back",
+  [StackRolloutState.ROLLED_BACK]: "failed and was rolled back",
+  [StackRolloutState.ROLLBACK_FAILED]: "failed, and so did its rollback",
 };
 
 /** The latest deploy or rollback from this tab, until its result has been seen. */
@@ -54,14 +61,23 @@ export async function showRollout(deployed?: DeployStackResponse) {
 
 export function Rollout({ stack }: { stack: Stack }) {
   const deployed = latest.value;
-  return deployed?.stack?.id === stack.id && <RolloutCard key={deployed} deployed={deployed} />;
+  if (deployed?.stack?.id === stack.id) return <RolloutCard key={deployed} deployed={deployed} />;
+  const rollout = stack.rollout;
+  const failure = rollout && FAILURES[rollout.state];
+  if (!rollout || !failure) return null;
+  const action = rollout.restoredRevision ? `rollback to revision ${rollout.restoredRevision}` : `deploy of revision ${rollout.revision}`;
+  return (
+    <Notice tone="bad" title={`The ${action} ${failure}`}>
+      {[...rollout.reasons, ...rollout.rollbackReasons].join("; ")}
+    </Notice>
+  );
 }
 
 function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   const [progress, setProgress] = useState<Query<RolloutStatus>>({});
   useAbortableEffect(
     async (abort) => {
-      const request = { services: deployed.awaited, monitor: MONITOR_PERIOD };
+      const request = { services: deployed.awaited, monitor: MONITOR_PERIOD, stackId: deployed.stack?.id, rolloutNumber: deployed.stack?.rollout?.number };
       const watch = () =>
         openStream(Control.method.watchRollout, request, {
           abort,

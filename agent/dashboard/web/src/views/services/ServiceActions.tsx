@@ -2,7 +2,7 @@ import { RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { RunState, UpdateOrder, VolumeReplicas } from "@/generated";
+import { PayloadKind, RunState, SecretChoice, type ServiceSpec, UpdateOrder, VolumeReplicas } from "@/generated";
 import { plural, shortImage } from "@/model/format";
 import { nameOf, replicaVolumes } from "@/model/objects";
 import { cluster, type LiveService } from "@/state/cluster";
@@ -10,6 +10,7 @@ import { isJob, isStopped } from "@/state/status";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
 import { InputField, SelectField } from "@/ui/fields";
 import { Loaded, Notice } from "@/ui/states";
+import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
 import { RunStateButton } from "./RunStateButton";
 
 export function ServiceActions({ service }: { service: LiveService }) {
@@ -122,7 +123,19 @@ function RestartDialog({ service }: { service: LiveService }) {
   );
 }
 
+function secretsOf(spec?: ServiceSpec) {
+  const ofRoutes = spec?.routes.flatMap((route) => [route.certificate, route.key, route.basicAuth]);
+  const all = [...(spec?.task?.container?.payloads ?? []), ...(ofRoutes ?? [])];
+  return all.flatMap((used) => (used?.kind === PayloadKind.SECRET ? [used] : []));
+}
+
 function RollbackDialog({ name }: { name: string }) {
+  const [secrets, setSecrets] = useState(SecretChoice.KEEP);
+  const [selected, setSelected] = useState(0);
+  const inUse = secretsOf(cluster.services.named(name)?.spec).map((used) => used.payloadId);
+  const changedSecrets = (spec?: ServiceSpec) => [
+    ...new Set(secretsOf(spec).filter((used) => !inUse.includes(used.payloadId)).map((used) => used.name)),
+  ];
   const earlier = useQuery(
     async (options) => {
       const { service } = await api.control.getService({ service: name }, options);
@@ -133,7 +146,7 @@ function RollbackDialog({ name }: { name: string }) {
   const rollBack: SubmitHandler = async (field) => {
     const { revision, unchanged } = await api.control.rollbackService({
       service: name,
-      revision: BigInt(field("revision")),
+      revision: BigInt(field("revision")), secrets,
     });
     return unchanged
       ? `${name} already matches revision ${revision}`
@@ -157,7 +170,7 @@ function RollbackDialog({ name }: { name: string }) {
                 This replaces the tasks that differ from the selected revision. Data in volumes is
                 not rolled back.
               </p>
-              <SelectField label="Revision" name="revision">
+              <SelectField label="Revision" name="revision" onChange={(event) => setSelected(event.currentTarget.selectedIndex)}>
                 {revisions.map(({ number, spec, origin }) => (
                   <option
                     key={number}
@@ -165,6 +178,7 @@ function RollbackDialog({ name }: { name: string }) {
                   >{`#${number} · ${shortImage(spec?.task?.container?.image)} · ${origin}`}</option>
                 ))}
               </SelectField>
+<SecretChoiceField names={changedSecrets(revisions[selected]?.spec)} value={secrets} onChange={setSecrets} />
             </>
           )
         }

@@ -2,14 +2,15 @@ import { useState } from "preact/hooks";
 import { navigate } from "wouter-preact/use-browser-location";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import type { Stack } from "@/generated";
+import { SecretChoice, type Stack } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { servicesOfStack } from "@/state/cluster";
 import { FormDialog } from "@/ui/Dialog";
-import { InputField } from "@/ui/fields";
+import { Checkbox, InputField } from "@/ui/fields";
 import { Loaded } from "@/ui/states";
 import { PlanView, RemovalNotice } from "@/views/deploy/PlanView";
 import { showRollout } from "@/views/deploy/Rollout";
+import { SecretChoiceField } from "@/views/deploy/SecretChoiceField";
 
 export function RemoveStackDialog({ stack }: { stack: Stack }) {
   const name = nameOf(stack);
@@ -43,15 +44,18 @@ export function RemoveStackDialog({ stack }: { stack: Stack }) {
 
 /** Shows the plan for restoring `revision`, by default the previous revision. */
 export function RollbackStackDialog({ stack, revision }: { stack: string; revision?: bigint }) {
+  const [secrets, setSecrets] = useState(SecretChoice.KEEP);
+  const [skipJobs, setSkipJobs] = useState(false);
   const preview = useQuery(
-    (options) => api.stacks.rollbackStack({ stack, revision, dryRun: true, reveal: true }, options),
-    [stack, revision],
+    (options) => api.stacks.rollbackStack({ stack, revision, secrets, skipJobs, dryRun: true, reveal: true }, options),
+    [stack, revision, secrets, skipJobs],
   );
   const rollBack = async () => {
     const { deployed, restoredRevision } = await api.stacks.rollbackStack({
       stack,
       revision: preview.data?.restoredRevision,
       expectedRevision: preview.data?.plan?.revision,
+ secrets, skipJobs,
     });
     await showRollout(deployed);
     return `Restoring revision ${restoredRevision} of ${stack}`;
@@ -66,12 +70,13 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
       onSubmit={rollBack}
     >
       <Loaded query={preview}>
-        {({ plan, restoredRevision }) => (
+        {({ plan, restoredRevision, changedSecrets }) => (
           <>
             <p>
-              This restores the services, images, secrets and configs of revision {restoredRevision}
-              . Data in volumes is not rolled back.
-            </p>
+This deploys revision {restoredRevision} again. Backup policies and the data in volumes stay as they are.
+</p>
+<SecretChoiceField names={changedSecrets} value={secrets} onChange={setSecrets} />
+<Checkbox label="Do not run jobs and migrations again" checked={skipJobs} onChange={(event) => setSkipJobs(event.currentTarget.checked)} />
             {plan && <PlanView plan={plan} />}
           </>
         )}

@@ -1,0 +1,132 @@
+//! Keeps deploys and rollbacks from undoing a secret rotation or a backup policy by accident.
+
+use std::sync::Arc;
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{PayloadKind, SecretChoice, ServiceSpec, StackPayload, StackSpec};
+
+use super::DeployError;
+use crate::secrets_configs::references_mut;
+use crate::store::{Payload, Stack, Store};
+use crate::upgrade::cluster_protocol;
+
+/// Makes a project's `spec` keep the secrets that were rotated by hand. Returns a note for each.
+///
+/// This is a three-way comparison of the project's value, the cluster's value, and the value that
+/// the project last supplied.
+///
+/// # Errors
+/// Fails if both values have changed, unless `choice` selects one.
+pub fn keep_rotated_secrets(
+    store: &Store,
+    spec: &mut StackSpec,
+    choice: SecretChoice,
+) -> Result<Vec<String>, DeployError> {
+    spec.project_secrets.clear();
+    let Some(stack) = store.stack_by_name(&spec.name) else { return Ok(Vec::new()) };
+    spec.project_secrets.clone_from(&stack.spec.project_secrets);
+    spec.project_secrets
+        .retain(|name, _| store.newest_payload(PayloadKind::Secret, name).is_some());
+    // Older managers cannot record a kept secret, so the next deploy would replace it.
+    let is_recorded = Feature::StackRollouts.is_in(cluster_protocol(store));
+    let (mut notes, mut conflicts) = (Vec::new(), Vec::new());
+    for declared in &mut spec.payloads {
+        let current =
+            declared.own_secret().and_then(|name| store.newest_payload(PayloadKind::Secret, name));
+        let Some(current) = current.filter(|one| one.stack == Some(stack.id)) else { continue };
+        let name = &current.spec.name;
+        let Some(base_id) = last_supplied(store, stack, name) else { continue };
+        let base = version(store, base_id).map(|base| &*base.data);
+        let undoes_rotation = base != Some(&*current.data) && *current.data != *declared.data;
+        if undoes_rotation && !declared.keep_data && choice != SecretChoice::Replace {
+            if choice != SecretChoice::Keep && !(is_recorded && base == Some(&declared.data)) {
+                conflicts.push(name.clone());
+            }
+            declared.keep_data = true;
+            notes.push(format!(
+                "keeping secret {name}, which was rotated by hand; to use the project's value, \
+                 deploy with --overwrite-secrets"
+            ));
+        }
+        match declared.keep_data {
+            true => spec.project_secrets.insert(name.clone(), base_id.clone()),
+            false => spec.project_secrets.remove(name),
+        };
+    }
+    match conflicts.is_empty() {
+        true => Ok(notes),
+        false => Err(DeployError::RotatedSecrets { names: conflicts }),
+    }
+}
+
+/// Returns the ID of the version of a secret that the stack's project last supplied.
+fn last_supplied<'a>(store: &'a Store, stack: &'a Stack, name: &str) -> Option<&'a String> {
+    // Release 0.1 did not record it, but always deployed the project's value.
+    stack.spec.project_secrets.get(name).or_else(|| {
+        let is_it = |one: &&StackPayload| one.own_secret() == Some(name);
+        Some(
+            &store.stack_revisions(stack.id).next_back()?.snapshot.payloads.iter().find(is_it)?.key,
+        )
+    })
+}
+
+fn version<'a>(store: &'a Store, id: &str) -> Option<&'a Arc<Payload>> {
+    store.payload(id.parse().ok()?)
+}
+
+/// Checks that the user has decided about the secrets that a rollback to `revision` would change.
+///
+/// # Errors
+/// Fails if there are such secrets and no `choice`.
+pub fn check_secret_rollback(
+    names: Vec<String>,
+    revision: u64,
+    choice: SecretChoice,
+) -> Result<(), DeployError> {
+    match choice == SecretChoice::Unspecified && !names.is_empty() {
+        true => Err(DeployError::RevertedSecrets { names, revision }),
+        false => Ok(()),
+    }
+}
+
+/// Gives `restored` the secret values that the service has in `current`, or else the latest values.
+/// Returns the names of the secrets for which that makes a difference.
+pub(super) fn keep_service_secrets(
+    store: &Store,
+    mut current: ServiceSpec,
+    restored: &mut ServiceSpec,
+) -> Vec<String> {
+    let mut names = Vec::new();
+    for used in references_mut(restored).filter(|used| used.kind() == PayloadKind::Secret) {
+        let now = references_mut(&mut current)
+            .find(|one| (one.kind, &one.name) == (used.kind, &used.name));
+        let now = now.and_then(|now| version(store, &now.payload_id));
+        if let Some(now) = now.or_else(|| store.newest_payload(PayloadKind::Secret, &used.name))
+            && version(store, &used.payload_id).is_some_and(|old| old.data != now.data)
+        {
+            used.payload_id = now.id.to_string();
+            names.push(used.name.clone());
+        }
+    }
+    names.sort();
+    names.dedup();
+    names
+}
+
+/// Returns a warning for each backup policy or schedule of `old` that `new` lacks.
+pub(super) fn backup_warnings(old: &StackSpec, new: &StackSpec) -> Vec<String> {
+    let warnings = old.volumes.iter().filter_map(|volume| {
+        let (name, before) = (&volume.name, volume.backup.as_ref()?);
+        let same = new.volumes.iter().filter(|one| one.name == *name);
+        let part = match same.flat_map(|one| &one.backup).next() {
+            None => "policy",
+            Some(now) if now.schedule.is_empty() && !before.schedule.is_empty() => "schedule",
+            Some(_) => return None,
+        };
+        Some(format!(
+            "this deploy removes the backup {part} of volume {name}, so its backups stop; restore \
+             x-shoal-backup to resume them"
+        ))
+    });
+    warnings.collect()
+}

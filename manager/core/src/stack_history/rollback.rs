@@ -1,0 +1,201 @@
+//! Deploys an earlier revision of a stack, without undoing its backup policies.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{PayloadKind, StackPayload, StackSpec, UpdateState, UpdateStatus};
+
+use super::{diff, revert, snapshot};
+use crate::clock_random::Context;
+use crate::deploy::{DeployError, DeploySummary, WriterOptions, check_writers, deploy_stack};
+use crate::orchestrator;
+use crate::store::{Changes, Service, StackRevision, Store};
+use crate::upgrade::cluster_protocol;
+
+/// Options for [`roll_back`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RollbackOptions {
+    /// Whether the rollback undoes a failed deploy. It then reverts only what that deploy changed,
+    /// skips jobs and raises an alert.
+    pub after_failure: bool,
+    /// Whether jobs and one-shot dependencies get their earlier spec without running.
+    pub skip_jobs: bool,
+    /// Whether secrets keep their current values.
+    pub keep_secrets: bool,
+}
+
+/// Records the changes that return a stack to `revision`.
+///
+/// # Errors
+/// Fails like a deploy, for example if another service has taken one of the revision's ports.
+pub fn roll_back(
+    store: &Store,
+    revision: &StackRevision,
+    options: RollbackOptions,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, DeployError> {
+    let (spec, mut notes) = restored_spec(store, revision, options);
+    notes.extend(secrets_changed_by(store, &spec).map(|name| format!("restoring secret {name}")));
+    let mut summary = deploy_stack(store, spec.clone(), true, context, changes)?;
+    let status = |state: UpdateState, context: &Context<'_>| UpdateStatus {
+        state: state.into(),
+        started_at: Some(context.stamp()),
+        ended_at: (state == UpdateState::RolledBack).then(|| context.stamp()),
+        message: format!("stack rolled back to revision {}", revision.id.number),
+        after_failure: options.after_failure,
+        ..UpdateStatus::default()
+    };
+    for name in &summary.updated {
+        let started = changes.service_mut(name).map(|service| &mut service.update);
+        if let Some(update) = started.filter(|update| update.state() == UpdateState::Updating) {
+            *update = status(UpdateState::RollingBack, context);
+        }
+    }
+    if (options.skip_jobs || options.after_failure)
+        && Feature::StackRollouts.is_in(cluster_protocol(store))
+    {
+        let skipped =
+            skip_jobs(store, &spec, &status(UpdateState::RolledBack, context), context, changes);
+        notes.extend(skipped.iter().map(|name| format!("not running {name} again")));
+    }
+    // The next deploy must not take services from other compose files for deleted services.
+    if let Some(stack) = changes.stack_mut() {
+        let recorded = diff::services(&revision.snapshot);
+        Arc::make_mut(&mut stack.spec).services.retain(|service| {
+            service.spec.as_ref().is_some_and(|spec| {
+                recorded.contains_key(&*spec.name) && !revision.undeclared.contains(&spec.name)
+            })
+        });
+    }
+    summary.warnings.extend(check_writers(store, WriterOptions::default(), context, changes)?);
+    summary.notes.extend(notes);
+    Ok(summary)
+}
+
+/// Returns the names of the secrets that a manual rollback to `revision` would give another value.
+#[must_use]
+pub fn changed_secrets(store: &Store, revision: &StackRevision) -> Vec<String> {
+    let (spec, _) = restored_spec(store, revision, RollbackOptions::default());
+    secrets_changed_by(store, &spec).map(str::to_owned).collect()
+}
+
+fn secrets_changed_by<'a>(store: &Store, spec: &'a StackSpec) -> impl Iterator<Item = &'a str> {
+    let changed = spec.payloads.iter().filter(|one| !one.keep_data).filter_map(|declared| {
+        let name = declared.own_secret()?;
+        (*store.newest_payload(PayloadKind::Secret, name)?.data != *declared.data).then_some(name)
+    });
+    changed.collect::<BTreeSet<_>>().into_iter()
+}
+
+/// Returns the spec that the rollback deploys, and notes on what it keeps.
+fn restored_spec(
+    store: &Store,
+    revision: &StackRevision,
+    options: RollbackOptions,
+) -> (StackSpec, Vec<String>) {
+    let current = snapshot::take(store, &revision.snapshot.name);
+    let mut spec = match store.stack_revisions(revision.id.stack).next_back() {
+        Some(failed) if options.after_failure => {
+            revert::stack(&revision.snapshot, &failed.snapshot, &current)
+        }
+        _ => revision.snapshot.clone(),
+    };
+    let notes = keep_backup_policies(&mut spec, &current, options.after_failure);
+    let mut spec = snapshot::with_data(store, &spec);
+    // With an earlier password, the kept policies could not open their repositories.
+    let policies = current.volumes.iter().flat_map(|volume| &volume.backup);
+    let for_backups: BTreeSet<&str> = policies
+        .flat_map(|policy| &policy.repository)
+        .flat_map(|one| [&*one.password_secret, &*one.credentials_secret])
+        .collect();
+    for declared in &current.payloads {
+        if secret_name(declared).is_some_and(|name| for_backups.contains(name))
+            && !spec.payloads.iter().any(|one| secret_name(one) == secret_name(declared))
+        {
+            spec.payloads.push(declared.clone());
+        }
+    }
+    for declared in &mut spec.payloads {
+        let is_kept = |name| options.keep_secrets || for_backups.contains(name);
+        declared.keep_data = declared.own_secret().is_some_and(is_kept);
+    }
+    // A restored secret also returns to the project value of its time.
+    let mut supplied = current.project_secrets.clone();
+    for name in secrets_changed_by(store, &spec) {
+        supplied.remove(name);
+        supplied.extend(spec.project_secrets.get(name).map(|id| (name.to_owned(), id.clone())));
+    }
+    spec.project_secrets = supplied;
+    (spec, notes)
+}
+
+fn secret_name(payload: &StackPayload) -> Option<&str> {
+    payload.spec.as_ref().filter(|spec| spec.kind() == PayloadKind::Secret).map(|spec| &*spec.name)
+}
+
+/// Gives the volumes in `spec` their `current` policies. Returns a note for each difference.
+fn keep_backup_policies(
+    spec: &mut StackSpec,
+    current: &StackSpec,
+    after_failure: bool,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    // A policy that a failed deploy has removed comes back.
+    for volume in current.volumes.iter().filter(|one| one.backup.is_some() || !after_failure) {
+        let name = &volume.name;
+        match spec.volumes.iter_mut().find(|one| one.name == *name) {
+            Some(old) if old.backup != volume.backup => old.backup.clone_from(&volume.backup),
+            None if volume.backup.is_some() => spec.volumes.push(volume.clone()),
+            _ => continue,
+        }
+        notes.push(match volume.backup {
+            Some(_) => format!("keeping the current backup policy of volume {name}"),
+            None => format!("volume {name} stays without a backup policy"),
+        });
+    }
+    notes
+}
+
+/// Marks the jobs and one-shot dependencies that the deploy of `spec` would run as skipped. Returns
+/// their names.
+fn skip_jobs<'a>(
+    store: &Store,
+    spec: &'a StackSpec,
+    status: &UpdateStatus,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) -> Vec<&'a str> {
+    let one_shots: BTreeSet<&str> = orchestrator::one_shots(spec).collect();
+    let mut skipped = Vec::new();
+    for name in diff::services(spec).into_keys() {
+        let old = store.service_by_name(name).map(|old| &**old);
+        let pending = changes.service_mut(name);
+        let Some(mut new) = pending.as_deref().or(old).cloned() else { continue };
+        let is_job = new.spec.schedule.is_none() && (new.is_job() || one_shots.contains(name));
+        // An unchanged job is left alone if it has succeeded, or runs without holding anything up.
+        let is_left = |old: &Service| {
+            let counts = orchestrator::counts(store, old);
+            let has_succeeded = counts.desired == 0 && counts.completed >= counts.completions;
+            old.spec_version == new.spec_version
+                && (has_succeeded || counts.desired > 0 && !one_shots.contains(name))
+        };
+        if !is_job || old.is_some_and(is_left) {
+            continue;
+        }
+        new.update = status.clone();
+        new.job = old.map(|old| old.job.clone()).unwrap_or_default();
+        new.job.skipped = true;
+        new.job.message.clear();
+        if new.is_job() {
+            new.job.ended_at.get_or_insert(context.stamp());
+        }
+        match pending {
+            Some(pending) => *pending = new,
+            None => changes.update(context, new),
+        }
+        skipped.push(name);
+    }
+    skipped
+}

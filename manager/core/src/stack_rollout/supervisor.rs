@@ -1,0 +1,244 @@
+//! Decides on the leader when a rollout has ended, and what follows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_proto::StackId;
+use shoal_proto::api::time::{std_duration, system_time};
+use shoal_proto::v1::{RolloutState, RolloutStatus, StackRollout, StackRolloutState};
+
+use super::{awaited_services, finish, targets, tracker};
+use crate::access::{Denied, Policy};
+use crate::clock_random::Context;
+use crate::deploy::DeployError;
+use crate::orchestrator::one_shots;
+use crate::orchestrator::rollout::{self, RolloutOutcome, Tracker};
+use crate::stack_history::{self, Cause, RollbackOptions};
+use crate::store::{Changes, Conflict, Object, Stack, Store};
+use crate::text::{MAX_TEXT_LEN, truncate};
+
+/// Time that a new leader gives a rollout at least, because nothing progressed without a leader.
+const TAKEOVER_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// Maximum number of reasons that are stored for a failure.
+const MAX_REASONS: usize = 30;
+
+/// The leader's view of the rollouts in progress. It holds only timers, which a new leader restarts.
+#[derive(Debug, Default)]
+pub struct Supervisor {
+    followed: BTreeMap<StackId, Followed>,
+    /// Stacks to examine in the next run.
+    queue: BTreeSet<StackId>,
+}
+
+#[derive(Debug)]
+struct Followed {
+    rollout: StackRollout,
+    tracker: Tracker,
+    /// Uptime at which the rollout times out.
+    deadline: Option<Duration>,
+}
+
+/// The reason why a failed deploy cannot be undone.
+#[derive(Debug, thiserror::Error)]
+enum UndoError {
+    #[error("revision {0} no longer exists")]
+    Missing(u64),
+    #[error(transparent)]
+    Deploy(#[from] DeployError),
+    #[error(transparent)]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+}
+
+impl Supervisor {
+    /// Queues every stack, as required at the start and after missed commits.
+    pub fn resync(&mut self, store: &Store) {
+        self.queue
+            .extend(store.stacks().map(|stack| stack.id).chain(self.followed.keys().copied()));
+    }
+
+    /// Queues the rollouts that a change to `object` can affect.
+    pub fn observe(&mut self, object: &Object) {
+        if let Object::Stack(stack) = object {
+            self.queue.insert(stack.id);
+        }
+        let affected = self.followed.iter().filter(|(_, one)| one.tracker.concerns(object));
+        self.queue.extend(affected.map(|(id, _)| *id));
+    }
+
+    /// Returns the uptime of the next run, or `None` if only a commit can require a run.
+    #[must_use]
+    pub fn wake_at(&self) -> Option<Duration> {
+        let timers = self.followed.values().filter_map(Followed::wake_at);
+        self.queue.first().map(|_| Duration::ZERO).or_else(|| timers.min())
+    }
+
+    /// Returns whether a commit has queued a stack.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Returns the changes that advance at most one rollout. `uptime` comes from a monotonic clock.
+    pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Changes {
+        let due =
+            self.followed.iter().filter(|(_, one)| one.wake_at().is_some_and(|at| at <= uptime));
+        self.queue.extend(due.map(|(id, _)| *id));
+        while let Some(id) = self.queue.pop_first() {
+            let known = self.followed.remove(&id);
+            let Some(stack) = store.stack(id) else { continue };
+            let Some(rollout) = stack.rollout.as_ref().filter(|one| one.is_active()) else {
+                continue;
+            };
+            let known = known.filter(|known| known.rollout == *rollout);
+            let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime, context));
+            let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
+            if status.state() != RolloutState::InProgress {
+                // The commit can fail.
+                self.queue.insert(id);
+                return conclude(store, stack, rollout.clone(), &status, context);
+            }
+        }
+        Changes::default()
+    }
+}
+
+impl Followed {
+    fn new(rollout: &StackRollout, uptime: Duration, context: &Context<'_>) -> Self {
+        let started = rollout.started_at.as_ref().map_or(context.now, system_time);
+        let elapsed = context.now.duration_since(started).unwrap_or_default();
+        let left =
+            |limit: Duration| limit.saturating_sub(elapsed).max(limit.min(TAKEOVER_GRACE_PERIOD));
+        let deadline = timeout(rollout).map(|limit| uptime + left(limit));
+        Self { rollout: rollout.clone(), tracker: tracker(rollout), deadline }
+    }
+
+    fn wake_at(&self) -> Option<Duration> {
+        // The timeout does not cut the monitor period short.
+        self.tracker.ends_at().or(self.deadline)
+    }
+
+    fn poll(&mut self, store: &Store, uptime: Duration, context: &Context<'_>) -> RolloutStatus {
+        let mut status = self.tracker.poll(store, context.now, uptime);
+        if status.state() == RolloutState::InProgress
+            && self.wake_at().is_some_and(|at| at <= uptime)
+        {
+            let limit = timeout(&self.rollout).unwrap_or_default();
+            status.set_state(RolloutState::Failed);
+            status.reasons.insert(0, format!("timed out after {limit:?}"));
+        }
+        status
+    }
+}
+
+fn timeout(rollout: &StackRollout) -> Option<Duration> {
+    Some(std_duration(&rollout.options?.timeout?)).filter(|limit| !limit.is_zero())
+}
+
+/// Returns the changes that follow the end of a deploy, or of its automatic rollback.
+fn conclude(
+    store: &Store,
+    stack: &Stack,
+    mut rollout: StackRollout,
+    status: &RolloutStatus,
+    context: &mut Context<'_>,
+) -> Changes {
+    use StackRolloutState::{Failed, RollbackFailed, RolledBack, RollingBack, Succeeded};
+    let reasons = status.reasons.iter().take(MAX_REASONS);
+    let reasons = reasons.map(|reason| truncate(reason, MAX_TEXT_LEN)).collect();
+    let must_undo = rollout.options.is_some_and(|options| options.rollback_on_failure)
+        && rollout.previous_revision != 0
+        && !stack.removing
+        // A rollback would start the services that a user has stopped since.
+        && !targets(&rollout).filter_map(|one| store.service(one.service)).any(|one| one.is_stopped());
+    let state = match (rollout.state(), status.state()) {
+        (RollingBack, RolloutState::Done) => RolledBack,
+        (_, RolloutState::Done) => Succeeded,
+        (RollingBack, _) => {
+            rollout.rollback_reasons = reasons;
+            RollbackFailed
+        }
+        _ if must_undo => {
+            rollout.reasons = reasons;
+            match undo(store, stack, &rollout, context) {
+                Ok(changes) => return changes,
+                Err(error) => rollout.rollback_reasons = vec![error.to_string()],
+            }
+            RollbackFailed
+        }
+        _ => {
+            rollout.reasons = reasons;
+            rollout.reasons.extend(skip_jobs_hint(store, stack, &rollout, context));
+            Failed
+        }
+    };
+    rollout.set_state(state);
+    let mut changes = Changes::default();
+    finish(store, stack, rollout, context, &mut changes);
+    changes
+}
+
+/// Returns the changes that roll a failed deploy back, with the permissions of its author.
+fn undo(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    context: &mut Context<'_>,
+) -> Result<Changes, UndoError> {
+    let number = rollout.previous_revision;
+    let target = store.stack_revisions(stack.id).find(|one| one.id.number == number);
+    let target = target.ok_or(UndoError::Missing(number))?;
+    let mut changes = Changes::default();
+    let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
+    let summary = stack_history::roll_back(store, target, options, context, &mut changes)?;
+    let cause = Cause {
+        origin: &format!("{} {number}", crate::revision::ROLLBACK_ORIGIN),
+        author: rollout.author.as_ref(),
+        source: target.source.as_ref(),
+        after_failure: true,
+    };
+    stack_history::record(store, &stack.spec.name, cause, context, &mut changes)?;
+    stack_history::drift::record_deploy(
+        store,
+        &stack.spec.name,
+        Some(target),
+        cause,
+        context,
+        &mut changes,
+    )?;
+    if let Some(access) = &rollout.access {
+        let user = rollout.author.as_ref().map_or("", |author| &author.user);
+        Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
+    }
+    let next = stack_history::applied(store, &changes)?;
+    if let Some(stack) = changes.stack_mut() {
+        stack.rollout = Some(StackRollout {
+            state: StackRolloutState::RollingBack.into(),
+            services: awaited_services(&next, stack, &summary),
+            started_at: Some(context.stamp()),
+            ..rollout.clone()
+        });
+    }
+    Ok(changes)
+}
+
+/// Names the command that completes a requested rollback in which a job has failed.
+fn skip_jobs_hint(
+    store: &Store,
+    stack: &Stack,
+    rollout: &StackRollout,
+    context: &Context<'_>,
+) -> Option<String> {
+    let revision = Some(rollout.restored_revision).filter(|number| *number != 0)?;
+    let failed = targets(rollout).find(|target| {
+        let is_job = store.service(target.service).is_some_and(|service| service.is_job());
+        (is_job || one_shots(&stack.spec).any(|name| name == target.name))
+            && matches!(rollout::evaluate(store, target, context.now).0, RolloutOutcome::Failed(_))
+    })?;
+    Some(format!(
+        "to roll back without running {} again, run \"ctl stack rollback {} --to {revision} \
+         --skip-jobs\"",
+        failed.name, stack.spec.name
+    ))
+}
