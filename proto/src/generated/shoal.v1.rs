@@ -8831,6 +8831,10 @@ pub struct JobStatus {
     /// Explanation for the most recently skipped run.
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
+    /// Whether a rollback restored the spec without running it. The service then counts as completed
+    /// until its tasks change. Also applies to a one-shot dependency that is not in a job mode.
+    #[prost(bool, tag = "15")]
+    pub skipped: bool,
 }
 impl ::prost::Name for JobStatus {
     const NAME: &'static str = "JobStatus";
@@ -9471,6 +9475,1277 @@ impl RouteTls {
         }
     }
 }
+/// The permissions of a user.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Access {
+    /// The user's role.
+    #[prost(enumeration = "UserRole", tag = "1")]
+    pub role: i32,
+    /// Names of the stacks that a deployer manages. "*" matches any sequence of characters.
+    #[prost(string, repeated, tag = "2")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy".
+    #[prost(string, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Access {
+    const NAME: &'static str = "Access";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Access".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Access".into()
+    }
+}
+/// An API token, without its secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiToken {
+    /// Unique ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "2")]
+    pub meta: ::core::option::Option<Meta>,
+    /// Unique name. Events show the token's user as "token:NAME".
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The permissions of the token's user.
+    #[prost(message, optional, tag = "4")]
+    pub access: ::core::option::Option<Access>,
+    /// Expiry time. Unset if the token does not expire.
+    #[prost(message, optional, tag = "5")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user who created the token.
+    #[prost(string, tag = "6")]
+    pub created_by: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ApiToken {
+    const NAME: &'static str = "ApiToken";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ApiToken".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ApiToken".into()
+    }
+}
+/// Request for Tokens.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenRequest {
+    /// Unique name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The permissions. A role is required, and a deployer needs at least one stack pattern.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// Time until the token expires. If unset, the token does not expire.
+    #[prost(message, optional, tag = "3")]
+    pub expires_in: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for CreateTokenRequest {
+    const NAME: &'static str = "CreateTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateTokenRequest".into()
+    }
+}
+/// Response of Tokens.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenResponse {
+    /// The new token.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<ApiToken>,
+    /// The bearer token, as SHOALAPI-1-DIGEST-SECRET. DIGEST is the hex SHA-256 digest of the
+    /// cluster's root certificate in DER format.
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateTokenResponse {
+    const NAME: &'static str = "CreateTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateTokenResponse".into()
+    }
+}
+/// Request for Tokens.ListTokens.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTokensRequest {}
+impl ::prost::Name for ListTokensRequest {
+    const NAME: &'static str = "ListTokensRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTokensRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTokensRequest".into()
+    }
+}
+/// Response of Tokens.ListTokens.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTokensResponse {
+    /// The tokens, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<ApiToken>,
+}
+impl ::prost::Name for ListTokensResponse {
+    const NAME: &'static str = "ListTokensResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListTokensResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListTokensResponse".into()
+    }
+}
+/// Request for Tokens.UpdateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTokenRequest {
+    /// Token name or ID.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Grants to add.
+    #[prost(string, repeated, tag = "2")]
+    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Grants to remove. The token must have them.
+    #[prost(string, repeated, tag = "3")]
+    pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UpdateTokenRequest {
+    const NAME: &'static str = "UpdateTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateTokenRequest".into()
+    }
+}
+/// Response of Tokens.UpdateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTokenResponse {
+    /// The updated token.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<ApiToken>,
+}
+impl ::prost::Name for UpdateTokenResponse {
+    const NAME: &'static str = "UpdateTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.UpdateTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.UpdateTokenResponse".into()
+    }
+}
+/// Request for Tokens.RevokeToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenRequest {
+    /// Token name or ID.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RevokeTokenRequest {
+    const NAME: &'static str = "RevokeTokenRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RevokeTokenRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RevokeTokenRequest".into()
+    }
+}
+/// Response of Tokens.RevokeToken.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenResponse {}
+impl ::prost::Name for RevokeTokenResponse {
+    const NAME: &'static str = "RevokeTokenResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RevokeTokenResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RevokeTokenResponse".into()
+    }
+}
+/// Request for Tokens.WhoAmI.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIRequest {}
+impl ::prost::Name for WhoAmIRequest {
+    const NAME: &'static str = "WhoAmIRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WhoAmIRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WhoAmIRequest".into()
+    }
+}
+/// Response of Tokens.WhoAmI.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIResponse {
+    /// A local user name, or "token:NAME".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The caller's permissions.
+    #[prost(message, optional, tag = "2")]
+    pub access: ::core::option::Option<Access>,
+    /// Expiry time of the caller's token or dashboard session, if any.
+    #[prost(message, optional, tag = "3")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for WhoAmIResponse {
+    const NAME: &'static str = "WhoAmIResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.WhoAmIResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.WhoAmIResponse".into()
+    }
+}
+/// Request for Audit.RecordAuditEvents.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordAuditEventsRequest {
+    /// Events of the kind "api", with their times and authors.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<HistoryEntry>,
+}
+impl ::prost::Name for RecordAuditEventsRequest {
+    const NAME: &'static str = "RecordAuditEventsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordAuditEventsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordAuditEventsRequest".into()
+    }
+}
+/// Response of Audit.RecordAuditEvents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordAuditEventsResponse {}
+impl ::prost::Name for RecordAuditEventsResponse {
+    const NAME: &'static str = "RecordAuditEventsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordAuditEventsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordAuditEventsResponse".into()
+    }
+}
+/// A dashboard session: a short-lived child of an API token, with that token's current permissions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenSession {
+    /// SHA-256 digest of the session's key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub hash: ::prost::alloc::vec::Vec<u8>,
+    /// Expiry time, which is never after the token's.
+    #[prost(message, optional, tag = "2")]
+    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for TokenSession {
+    const NAME: &'static str = "TokenSession";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.TokenSession".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.TokenSession".into()
+    }
+}
+/// Request for Audit.RecordLogin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginRequest {
+    /// ID of the token with which the user logged in.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The new session.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLoginRequest {
+    const NAME: &'static str = "RecordLoginRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginRequest".into()
+    }
+}
+/// Response of Audit.RecordLogin.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLoginResponse {}
+impl ::prost::Name for RecordLoginResponse {
+    const NAME: &'static str = "RecordLoginResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLoginResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLoginResponse".into()
+    }
+}
+/// Request for Audit.RecordLogout.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutRequest {
+    /// ID of the session's token.
+    #[prost(string, tag = "1")]
+    pub token_id: ::prost::alloc::string::String,
+    /// The session to end.
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<TokenSession>,
+}
+impl ::prost::Name for RecordLogoutRequest {
+    const NAME: &'static str = "RecordLogoutRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutRequest".into()
+    }
+}
+/// Response of Audit.RecordLogout.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordLogoutResponse {}
+impl ::prost::Name for RecordLogoutResponse {
+    const NAME: &'static str = "RecordLogoutResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecordLogoutResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecordLogoutResponse".into()
+    }
+}
+/// A user's role, in order of increasing privilege.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UserRole {
+    /// May call nothing.
+    Unspecified = 0,
+    /// Reads state and logs. Fields marked debug_redact are masked or omitted.
+    Viewer = 1,
+    /// Manages certain stacks, without access to the hosts.
+    Deployer = 2,
+    /// May do everything. Equivalent to root on every node.
+    Admin = 3,
+}
+impl UserRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
+            Self::Viewer => "USER_ROLE_VIEWER",
+            Self::Deployer => "USER_ROLE_DEPLOYER",
+            Self::Admin => "USER_ROLE_ADMIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "USER_ROLE_VIEWER" => Some(Self::Viewer),
+            "USER_ROLE_DEPLOYER" => Some(Self::Deployer),
+            "USER_ROLE_ADMIN" => Some(Self::Admin),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod tokens_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
+    #[derive(Debug, Clone)]
+    pub struct TokensClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TokensClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TokensClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TokensClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
+        pub fn create_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::CreateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/CreateToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists all tokens, including expired tokens.
+        pub fn list_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTokensRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListTokensResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/ListTokens",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Changes the grants of a deployer's token and ends the token's open calls.
+        pub fn update_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::UpdateTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/UpdateToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Deletes a token and ends its open calls.
+        pub fn revoke_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
+        ) -> crate::grpc::Reply<'_, super::RevokeTokenResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/RevokeToken",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the caller's name and permissions.
+        pub fn who_am_i(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
+        ) -> crate::grpc::Reply<'_, super::WhoAmIResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Tokens/WhoAmI",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod tokens_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
+    #[async_trait]
+    pub trait Tokens: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
+        async fn create_token(
+            &self,
+            request: tonic::Request<super::CreateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Lists all tokens, including expired tokens.
+        async fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
+        /// Changes the grants of a deployer's token and ends the token's open calls.
+        async fn update_token(
+            &self,
+            request: tonic::Request<super::UpdateTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateTokenResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a token and ends its open calls.
+        async fn revoke_token(
+            &self,
+            request: tonic::Request<super::RevokeTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
+        /// Returns the caller's name and permissions.
+        async fn who_am_i(
+            &self,
+            request: tonic::Request<super::WhoAmIRequest>,
+        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
+    }
+    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
+    #[derive(Debug)]
+    pub struct TokensServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> TokensServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for TokensServer<T>
+    where
+        T: Tokens,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Tokens/CreateToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/ListTokens" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_tokens(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/UpdateToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::update_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/RevokeToken" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::revoke_token(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Tokens/WhoAmI" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::who_am_i(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for TokensServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Tokens";
+    impl<T> tonic::server::NamedService for TokensServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(CreateTokenRequest);
+crate::grpc::wire_message!(CreateTokenResponse);
+crate::grpc::wire_message!(ListTokensRequest);
+crate::grpc::wire_message!(ListTokensResponse);
+crate::grpc::wire_message!(UpdateTokenRequest);
+crate::grpc::wire_message!(UpdateTokenResponse);
+crate::grpc::wire_message!(RevokeTokenRequest);
+crate::grpc::wire_message!(RevokeTokenResponse);
+crate::grpc::wire_message!(WhoAmIRequest);
+crate::grpc::wire_message!(WhoAmIResponse);
+/// Generated client implementations.
+pub mod audit_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
+    #[derive(Debug, Clone)]
+    pub struct AuditClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> AuditClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AuditClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AuditClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Appends events to the cluster's history.
+        pub fn record_audit_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordAuditEventsRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordAuditEventsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordAuditEvents",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        pub fn record_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLoginRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLoginResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLogin",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Removes a session from a token, if both still exist.
+        pub fn record_logout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
+        ) -> crate::grpc::Reply<'_, super::RecordLogoutResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Audit/RecordLogout",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod audit_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
+    #[async_trait]
+    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
+        /// Appends events to the cluster's history.
+        async fn record_audit_events(
+            &self,
+            request: tonic::Request<super::RecordAuditEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordAuditEventsResponse>,
+            tonic::Status,
+        >;
+        /// Adds a session to a token, and removes the token's expired and excess sessions.
+        async fn record_login(
+            &self,
+            request: tonic::Request<super::RecordLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLoginResponse>,
+            tonic::Status,
+        >;
+        /// Removes a session from a token, if both still exist.
+        async fn record_logout(
+            &self,
+            request: tonic::Request<super::RecordLogoutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordLogoutResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
+    #[derive(Debug)]
+    pub struct AuditServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AuditServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
+    where
+        T: Audit,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Audit/RecordAuditEvents" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_audit_events(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordLogin" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_login(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Audit/RecordLogout" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::record_logout(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AuditServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Audit";
+    impl<T> tonic::server::NamedService for AuditServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(RecordAuditEventsRequest);
+crate::grpc::wire_message!(RecordAuditEventsResponse);
+crate::grpc::wire_message!(RecordLoginRequest);
+crate::grpc::wire_message!(RecordLoginResponse);
+crate::grpc::wire_message!(RecordLogoutRequest);
+crate::grpc::wire_message!(RecordLogoutResponse);
+/// How the leader judges a deploy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolloutOptions {
+    /// How long all services must stay converged. Defaults to 1 s.
+    #[prost(message, optional, tag = "1")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// Undo the deploy if it fails.
+    #[prost(bool, tag = "2")]
+    pub rollback_on_failure: bool,
+    /// Time within which the services must converge, and again for an automatic rollback. Unlimited if
+    /// unset or zero.
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for RolloutOptions {
+    const NAME: &'static str = "RolloutOptions";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RolloutOptions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RolloutOptions".into()
+    }
+}
+/// A deploy or rollback of a stack, which the leader follows to its result.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRollout {
+    /// Number of the rollout within the stack, starting at 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The progress or the result.
+    #[prost(enumeration = "StackRolloutState", tag = "2")]
+    pub state: i32,
+    /// The revision that the request created, or found unchanged.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// The revision that undoes the request, or 0 if the stack was new or unchanged.
+    #[prost(uint64, tag = "4")]
+    pub previous_revision: u64,
+    /// The revision that a requested rollback restores, or 0 for a deploy.
+    #[prost(uint64, tag = "5")]
+    pub restored_revision: u64,
+    /// Whether the request changed the stack.
+    #[prost(bool, tag = "6")]
+    pub changed: bool,
+    /// The requesting user.
+    #[prost(message, optional, tag = "7")]
+    pub author: ::core::option::Option<Author>,
+    /// The permissions with which an automatic rollback runs. Unset for an admin.
+    #[prost(message, optional, tag = "8")]
+    pub access: ::core::option::Option<Access>,
+    /// The options of the request.
+    #[prost(message, optional, tag = "9")]
+    pub options: ::core::option::Option<RolloutOptions>,
+    /// The services that must converge.
+    #[prost(message, repeated, tag = "10")]
+    pub services: ::prost::alloc::vec::Vec<RolloutService>,
+    /// Time of the request, or of the automatic rollback once that has started.
+    #[prost(message, optional, tag = "11")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time of the result.
+    #[prost(message, optional, tag = "12")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why the rollout failed.
+    #[prost(string, repeated, tag = "13")]
+    pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the automatic rollback failed.
+    #[prost(string, repeated, tag = "14")]
+    pub rollback_reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for StackRollout {
+    const NAME: &'static str = "StackRollout";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRollout".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRollout".into()
+    }
+}
+/// The state that a rollout expects of a service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolloutService {
+    /// Service ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Full service name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The spec version that the tasks must reach.
+    #[prost(uint64, tag = "3")]
+    pub spec_version: u64,
+    /// The run that must succeed, if the service is a job.
+    #[prost(uint64, tag = "4")]
+    pub job_iteration: u64,
+}
+impl ::prost::Name for RolloutService {
+    const NAME: &'static str = "RolloutService";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RolloutService".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RolloutService".into()
+    }
+}
+/// What to do with a secret whose current value a deploy or rollback would replace unexpectedly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SecretChoice {
+    /// Fail with the reason SECRET_CONFLICT.
+    Unspecified = 0,
+    /// Keep the value that the cluster has.
+    Keep = 1,
+    /// Use the value of the deployed project, or of the restored revision.
+    Replace = 2,
+}
+impl SecretChoice {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SECRET_CHOICE_UNSPECIFIED",
+            Self::Keep => "SECRET_CHOICE_KEEP",
+            Self::Replace => "SECRET_CHOICE_REPLACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SECRET_CHOICE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SECRET_CHOICE_KEEP" => Some(Self::Keep),
+            "SECRET_CHOICE_REPLACE" => Some(Self::Replace),
+            _ => None,
+        }
+    }
+}
+/// The state of a stack's rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StackRolloutState {
+    InProgress = 0,
+    Succeeded = 1,
+    /// The rollout has failed, and was not undone.
+    Failed = 2,
+    /// The deploy has failed, and the leader is undoing it.
+    RollingBack = 3,
+    /// The deploy has failed, and was undone.
+    RolledBack = 4,
+    /// Both the deploy and its automatic rollback have failed.
+    RollbackFailed = 5,
+}
+impl StackRolloutState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::InProgress => "STACK_ROLLOUT_STATE_IN_PROGRESS",
+            Self::Succeeded => "STACK_ROLLOUT_STATE_SUCCEEDED",
+            Self::Failed => "STACK_ROLLOUT_STATE_FAILED",
+            Self::RollingBack => "STACK_ROLLOUT_STATE_ROLLING_BACK",
+            Self::RolledBack => "STACK_ROLLOUT_STATE_ROLLED_BACK",
+            Self::RollbackFailed => "STACK_ROLLOUT_STATE_ROLLBACK_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STACK_ROLLOUT_STATE_IN_PROGRESS" => Some(Self::InProgress),
+            "STACK_ROLLOUT_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "STACK_ROLLOUT_STATE_FAILED" => Some(Self::Failed),
+            "STACK_ROLLOUT_STATE_ROLLING_BACK" => Some(Self::RollingBack),
+            "STACK_ROLLOUT_STATE_ROLLED_BACK" => Some(Self::RolledBack),
+            "STACK_ROLLOUT_STATE_ROLLBACK_FAILED" => Some(Self::RollbackFailed),
+            _ => None,
+        }
+    }
+}
 /// Compose files with the files and variables that they refer to.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ComposeProject {
@@ -9739,6 +11014,13 @@ pub struct StackSpec {
     /// unchanged.
     #[prost(string, repeated, tag = "7")]
     pub inactive: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For each secret, by name, the ID of the version that the project last supplied. A secret whose
+    /// latest version differs was rotated by hand. Ignored in requests.
+    #[prost(btree_map = "string, string", tag = "15")]
+    pub project_secrets: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for StackSpec {
     const NAME: &'static str = "StackSpec";
@@ -9767,6 +11049,9 @@ pub struct Stack {
     /// What the stack's services no longer use, but no other stack may take.
     #[prost(message, optional, tag = "6")]
     pub reserved: ::core::option::Option<StackReservations>,
+    /// The latest deploy or rollback. Unset until all managers have protocol version 10.
+    #[prost(message, optional, tag = "15")]
+    pub rollout: ::core::option::Option<StackRollout>,
 }
 impl ::prost::Name for Stack {
     const NAME: &'static str = "Stack";
@@ -10487,6 +11772,13 @@ pub struct DeployStackRequest {
     /// The source to store with the revision.
     #[prost(message, optional, tag = "7")]
     pub source: ::core::option::Option<StackSource>,
+    /// How the leader judges the deploy.
+    #[prost(message, optional, tag = "14")]
+    pub rollout: ::core::option::Option<RolloutOptions>,
+    /// Choice for secrets that were rotated by hand. Without it, they are kept if the project's value is
+    /// unchanged, and the deploy fails otherwise.
+    #[prost(enumeration = "SecretChoice", tag = "15")]
+    pub secrets: i32,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -10879,6 +12171,9 @@ pub struct RollbackServiceRequest {
     /// Revision to restore, or 0 for the previous revision.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// Choice for secrets that had another value in the revision.
+    #[prost(enumeration = "SecretChoice", tag = "3")]
+    pub secrets: i32,
 }
 impl ::prost::Name for RollbackServiceRequest {
     const NAME: &'static str = "RollbackServiceRequest";
@@ -11632,6 +12927,13 @@ pub struct WatchRolloutRequest {
     /// starting.
     #[prost(message, optional, tag = "2")]
     pub monitor: ::core::option::Option<::prost_types::Duration>,
+    /// ID of a stack whose result to report as the leader records it, including an automatic rollback.
+    /// `services` and `monitor` then apply only if another deploy replaces that rollout.
+    #[prost(string, tag = "3")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// StackRollout.number of that rollout.
+    #[prost(uint64, tag = "4")]
+    pub rollout_number: u64,
 }
 impl ::prost::Name for WatchRolloutRequest {
     const NAME: &'static str = "WatchRolloutRequest";
@@ -11685,6 +12987,9 @@ pub struct RolloutStatus {
     /// Reasons why the rollout failed or is blocked.
     #[prost(string, repeated, tag = "3")]
     pub reasons: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The leader's record, without `services`, if the request selects a stack's rollout.
+    #[prost(message, optional, tag = "15")]
+    pub rollout: ::core::option::Option<StackRollout>,
 }
 impl ::prost::Name for RolloutStatus {
     const NAME: &'static str = "RolloutStatus";
@@ -19229,6 +20534,9 @@ pub enum ErrorReason {
     /// The caller lacks a permission. The error's kind is "role", "stack" or "grant", and its name is
     /// the role, stack or grant that the call needs.
     PermissionRequired = 11,
+    /// The operation would replace the value of a secret, and needs a SecretChoice. The error's name
+    /// lists the secrets.
+    SecretConflict = 15,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -19249,6 +20557,7 @@ impl ErrorReason {
             Self::NoLeader => "ERROR_REASON_NO_LEADER",
             Self::DataAtRisk => "ERROR_REASON_DATA_AT_RISK",
             Self::PermissionRequired => "ERROR_REASON_PERMISSION_REQUIRED",
+            Self::SecretConflict => "ERROR_REASON_SECRET_CONFLICT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -19266,6 +20575,7 @@ impl ErrorReason {
             "ERROR_REASON_NO_LEADER" => Some(Self::NoLeader),
             "ERROR_REASON_DATA_AT_RISK" => Some(Self::DataAtRisk),
             "ERROR_REASON_PERMISSION_REQUIRED" => Some(Self::PermissionRequired),
+            "ERROR_REASON_SECRET_CONFLICT" => Some(Self::SecretConflict),
             _ => None,
         }
     }
@@ -20535,7 +21845,8 @@ pub struct RollbackStackRequest {
     /// Stack name.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
-    /// Revision to restore. Defaults to the previous revision, skipping failed deploys.
+    /// Revision to restore. Defaults to the previous revision, skipping failed deploys, or to the
+    /// target of the last rollback if that has not succeeded.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// Fail with ABORTED unless this is the stack's latest revision.
@@ -20544,9 +21855,19 @@ pub struct RollbackStackRequest {
     /// Return a plan and change nothing.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Whether the rollback undoes a failed deploy. This raises an alert for the restored services.
+    /// Whether the rollback undoes a failed deploy. It then reverts only what that deploy changed, skips
+    /// jobs, and raises an alert for the restored services.
     #[prost(bool, tag = "5")]
     pub after_failure: bool,
+    /// Do not run jobs and one-shot dependencies, such as migrations, again.
+    #[prost(bool, tag = "6")]
+    pub skip_jobs: bool,
+    /// Choice for secrets that had another value in the revision. A dry run defaults to replacing them.
+    #[prost(enumeration = "SecretChoice", tag = "7")]
+    pub secrets: i32,
+    /// How long all services must stay converged. Defaults to 1 s.
+    #[prost(message, optional, tag = "8")]
+    pub monitor: ::core::option::Option<::prost_types::Duration>,
     /// Also return the environment values that the changes hide.
     #[prost(bool, tag = "30")]
     pub reveal: bool,
@@ -20573,6 +21894,9 @@ pub struct RollbackStackResponse {
     /// The predicted effect. Set only for a dry run.
     #[prost(message, optional, tag = "3")]
     pub plan: ::core::option::Option<StackPlan>,
+    /// Names of the secrets to which `RollbackStackRequest.secrets` applies.
+    #[prost(string, repeated, tag = "4")]
+    pub changed_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RollbackStackResponse {
     const NAME: &'static str = "RollbackStackResponse";
@@ -21183,6 +22507,12 @@ pub struct ProjectOptions {
     /// Fail with ABORTED unless this is the stack's latest revision. 0 requires a new stack.
     #[prost(uint64, optional, tag = "3")]
     pub expected_revision: ::core::option::Option<u64>,
+    /// How the leader judges the deploy.
+    #[prost(message, optional, tag = "14")]
+    pub rollout: ::core::option::Option<RolloutOptions>,
+    /// Choice for secrets that were rotated by hand.
+    #[prost(enumeration = "SecretChoice", tag = "15")]
+    pub secrets: i32,
 }
 impl ::prost::Name for ProjectOptions {
     const NAME: &'static str = "ProjectOptions";
@@ -23899,1095 +25229,6 @@ crate::grpc::wire_message!(ReportRemovedImagesRequest);
 crate::grpc::wire_message!(ReportRemovedImagesResponse);
 crate::grpc::wire_message!(ReportVolumeStepRequest);
 crate::grpc::wire_message!(ReportVolumeStepResponse);
-/// The permissions of a user.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Access {
-    /// The user's role.
-    #[prost(enumeration = "UserRole", tag = "1")]
-    pub role: i32,
-    /// Names of the stacks that a deployer manages. "*" matches any sequence of characters.
-    #[prost(string, repeated, tag = "2")]
-    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Exceptions to a deployer's limits: "host", or KIND=PATTERN such as "network=proxy".
-    #[prost(string, repeated, tag = "3")]
-    pub grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for Access {
-    const NAME: &'static str = "Access";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.Access".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.Access".into()
-    }
-}
-/// An API token, without its secret.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ApiToken {
-    /// Unique ID.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// Version and timestamps.
-    #[prost(message, optional, tag = "2")]
-    pub meta: ::core::option::Option<Meta>,
-    /// Unique name. Events show the token's user as "token:NAME".
-    #[prost(string, tag = "3")]
-    pub name: ::prost::alloc::string::String,
-    /// The permissions of the token's user.
-    #[prost(message, optional, tag = "4")]
-    pub access: ::core::option::Option<Access>,
-    /// Expiry time. Unset if the token does not expire.
-    #[prost(message, optional, tag = "5")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The user who created the token.
-    #[prost(string, tag = "6")]
-    pub created_by: ::prost::alloc::string::String,
-}
-impl ::prost::Name for ApiToken {
-    const NAME: &'static str = "ApiToken";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ApiToken".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ApiToken".into()
-    }
-}
-/// Request for Tokens.CreateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateTokenRequest {
-    /// Unique name.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The permissions. A role is required, and a deployer needs at least one stack pattern.
-    #[prost(message, optional, tag = "2")]
-    pub access: ::core::option::Option<Access>,
-    /// Time until the token expires. If unset, the token does not expire.
-    #[prost(message, optional, tag = "3")]
-    pub expires_in: ::core::option::Option<::prost_types::Duration>,
-}
-impl ::prost::Name for CreateTokenRequest {
-    const NAME: &'static str = "CreateTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CreateTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CreateTokenRequest".into()
-    }
-}
-/// Response of Tokens.CreateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateTokenResponse {
-    /// The new token.
-    #[prost(message, optional, tag = "1")]
-    pub token: ::core::option::Option<ApiToken>,
-    /// The bearer token, as SHOALAPI-1-DIGEST-SECRET. DIGEST is the hex SHA-256 digest of the
-    /// cluster's root certificate in DER format.
-    #[prost(string, tag = "2")]
-    pub secret: ::prost::alloc::string::String,
-}
-impl ::prost::Name for CreateTokenResponse {
-    const NAME: &'static str = "CreateTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.CreateTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.CreateTokenResponse".into()
-    }
-}
-/// Request for Tokens.ListTokens.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListTokensRequest {}
-impl ::prost::Name for ListTokensRequest {
-    const NAME: &'static str = "ListTokensRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListTokensRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListTokensRequest".into()
-    }
-}
-/// Response of Tokens.ListTokens.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListTokensResponse {
-    /// The tokens, ordered by name.
-    #[prost(message, repeated, tag = "1")]
-    pub tokens: ::prost::alloc::vec::Vec<ApiToken>,
-}
-impl ::prost::Name for ListTokensResponse {
-    const NAME: &'static str = "ListTokensResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.ListTokensResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.ListTokensResponse".into()
-    }
-}
-/// Request for Tokens.UpdateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateTokenRequest {
-    /// Token name or ID.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    /// Grants to add.
-    #[prost(string, repeated, tag = "2")]
-    pub add_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Grants to remove. The token must have them.
-    #[prost(string, repeated, tag = "3")]
-    pub remove_grants: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-impl ::prost::Name for UpdateTokenRequest {
-    const NAME: &'static str = "UpdateTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateTokenRequest".into()
-    }
-}
-/// Response of Tokens.UpdateToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateTokenResponse {
-    /// The updated token.
-    #[prost(message, optional, tag = "1")]
-    pub token: ::core::option::Option<ApiToken>,
-}
-impl ::prost::Name for UpdateTokenResponse {
-    const NAME: &'static str = "UpdateTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.UpdateTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.UpdateTokenResponse".into()
-    }
-}
-/// Request for Tokens.RevokeToken.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeTokenRequest {
-    /// Token name or ID.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-}
-impl ::prost::Name for RevokeTokenRequest {
-    const NAME: &'static str = "RevokeTokenRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RevokeTokenRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RevokeTokenRequest".into()
-    }
-}
-/// Response of Tokens.RevokeToken.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeTokenResponse {}
-impl ::prost::Name for RevokeTokenResponse {
-    const NAME: &'static str = "RevokeTokenResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RevokeTokenResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RevokeTokenResponse".into()
-    }
-}
-/// Request for Tokens.WhoAmI.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoAmIRequest {}
-impl ::prost::Name for WhoAmIRequest {
-    const NAME: &'static str = "WhoAmIRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.WhoAmIRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.WhoAmIRequest".into()
-    }
-}
-/// Response of Tokens.WhoAmI.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WhoAmIResponse {
-    /// A local user name, or "token:NAME".
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The caller's permissions.
-    #[prost(message, optional, tag = "2")]
-    pub access: ::core::option::Option<Access>,
-    /// Expiry time of the caller's token or dashboard session, if any.
-    #[prost(message, optional, tag = "3")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-}
-impl ::prost::Name for WhoAmIResponse {
-    const NAME: &'static str = "WhoAmIResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.WhoAmIResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.WhoAmIResponse".into()
-    }
-}
-/// Request for Audit.RecordAuditEvents.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RecordAuditEventsRequest {
-    /// Events of the kind "api", with their times and authors.
-    #[prost(message, repeated, tag = "1")]
-    pub events: ::prost::alloc::vec::Vec<HistoryEntry>,
-}
-impl ::prost::Name for RecordAuditEventsRequest {
-    const NAME: &'static str = "RecordAuditEventsRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordAuditEventsRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordAuditEventsRequest".into()
-    }
-}
-/// Response of Audit.RecordAuditEvents.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordAuditEventsResponse {}
-impl ::prost::Name for RecordAuditEventsResponse {
-    const NAME: &'static str = "RecordAuditEventsResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordAuditEventsResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordAuditEventsResponse".into()
-    }
-}
-/// A dashboard session: a short-lived child of an API token, with that token's current permissions.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TokenSession {
-    /// SHA-256 digest of the session's key.
-    #[prost(bytes = "vec", tag = "1")]
-    pub hash: ::prost::alloc::vec::Vec<u8>,
-    /// Expiry time, which is never after the token's.
-    #[prost(message, optional, tag = "2")]
-    pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-}
-impl ::prost::Name for TokenSession {
-    const NAME: &'static str = "TokenSession";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.TokenSession".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.TokenSession".into()
-    }
-}
-/// Request for Audit.RecordLogin.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLoginRequest {
-    /// ID of the token with which the user logged in.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-    /// The new session.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordLoginRequest {
-    const NAME: &'static str = "RecordLoginRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLoginRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLoginRequest".into()
-    }
-}
-/// Response of Audit.RecordLogin.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLoginResponse {}
-impl ::prost::Name for RecordLoginResponse {
-    const NAME: &'static str = "RecordLoginResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLoginResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLoginResponse".into()
-    }
-}
-/// Request for Audit.RecordLogout.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLogoutRequest {
-    /// ID of the session's token.
-    #[prost(string, tag = "1")]
-    pub token_id: ::prost::alloc::string::String,
-    /// The session to end.
-    #[prost(message, optional, tag = "2")]
-    pub session: ::core::option::Option<TokenSession>,
-}
-impl ::prost::Name for RecordLogoutRequest {
-    const NAME: &'static str = "RecordLogoutRequest";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLogoutRequest".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLogoutRequest".into()
-    }
-}
-/// Response of Audit.RecordLogout.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RecordLogoutResponse {}
-impl ::prost::Name for RecordLogoutResponse {
-    const NAME: &'static str = "RecordLogoutResponse";
-    const PACKAGE: &'static str = "shoal.v1";
-    fn full_name() -> ::prost::alloc::string::String {
-        "shoal.v1.RecordLogoutResponse".into()
-    }
-    fn type_url() -> ::prost::alloc::string::String {
-        "/shoal.v1.RecordLogoutResponse".into()
-    }
-}
-/// A user's role, in order of increasing privilege.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UserRole {
-    /// May call nothing.
-    Unspecified = 0,
-    /// Reads state and logs. Fields marked debug_redact are masked or omitted.
-    Viewer = 1,
-    /// Manages certain stacks, without access to the hosts.
-    Deployer = 2,
-    /// May do everything. Equivalent to root on every node.
-    Admin = 3,
-}
-impl UserRole {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
-            Self::Viewer => "USER_ROLE_VIEWER",
-            Self::Deployer => "USER_ROLE_DEPLOYER",
-            Self::Admin => "USER_ROLE_ADMIN",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
-            "USER_ROLE_VIEWER" => Some(Self::Viewer),
-            "USER_ROLE_DEPLOYER" => Some(Self::Deployer),
-            "USER_ROLE_ADMIN" => Some(Self::Admin),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod tokens_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
-    #[derive(Debug, Clone)]
-    pub struct TokensClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> TokensClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TokensClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TokensClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
-        pub fn create_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::CreateTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/CreateToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Lists all tokens, including expired tokens.
-        pub fn list_tokens(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> crate::grpc::Reply<'_, super::ListTokensResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/ListTokens",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Changes the grants of a deployer's token and ends the token's open calls.
-        pub fn update_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::UpdateTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/UpdateToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Deletes a token and ends its open calls.
-        pub fn revoke_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
-        ) -> crate::grpc::Reply<'_, super::RevokeTokenResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/RevokeToken",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Returns the caller's name and permissions.
-        pub fn who_am_i(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
-        ) -> crate::grpc::Reply<'_, super::WhoAmIResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Tokens/WhoAmI",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod tokens_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
-    #[async_trait]
-    pub trait Tokens: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a token. The cluster stores only its hash, so it cannot be shown again.
-        async fn create_token(
-            &self,
-            request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        >;
-        /// Lists all tokens, including expired tokens.
-        async fn list_tokens(
-            &self,
-            request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTokensResponse>,
-            tonic::Status,
-        >;
-        /// Changes the grants of a deployer's token and ends the token's open calls.
-        async fn update_token(
-            &self,
-            request: tonic::Request<super::UpdateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateTokenResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a token and ends its open calls.
-        async fn revoke_token(
-            &self,
-            request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RevokeTokenResponse>,
-            tonic::Status,
-        >;
-        /// Returns the caller's name and permissions.
-        async fn who_am_i(
-            &self,
-            request: tonic::Request<super::WhoAmIRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
-    }
-    /// Manages API tokens. A client sends its token as "authorization: Bearer TOKEN".
-    #[derive(Debug)]
-    pub struct TokensServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> TokensServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TokensServer<T>
-    where
-        T: Tokens,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.Tokens/CreateToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::create_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/ListTokens" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::list_tokens(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/UpdateToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::update_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/RevokeToken" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::revoke_token(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Tokens/WhoAmI" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::who_am_i(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for TokensServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Tokens";
-    impl<T> tonic::server::NamedService for TokensServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(CreateTokenRequest);
-crate::grpc::wire_message!(CreateTokenResponse);
-crate::grpc::wire_message!(ListTokensRequest);
-crate::grpc::wire_message!(ListTokensResponse);
-crate::grpc::wire_message!(UpdateTokenRequest);
-crate::grpc::wire_message!(UpdateTokenResponse);
-crate::grpc::wire_message!(RevokeTokenRequest);
-crate::grpc::wire_message!(RevokeTokenResponse);
-crate::grpc::wire_message!(WhoAmIRequest);
-crate::grpc::wire_message!(WhoAmIResponse);
-/// Generated client implementations.
-pub mod audit_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
-    #[derive(Debug, Clone)]
-    pub struct AuditClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> AuditClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AuditClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AuditClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Appends events to the cluster's history.
-        pub fn record_audit_events(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordAuditEventsRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordAuditEventsResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordAuditEvents",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Adds a session to a token, and removes the token's expired and excess sessions.
-        pub fn record_login(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordLoginRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordLoginResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordLogin",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-        /// Removes a session from a token, if both still exist.
-        pub fn record_logout(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RecordLogoutRequest>,
-        ) -> crate::grpc::Reply<'_, super::RecordLogoutResponse>
-        where
-            T: Send,
-            T::Future: Send,
-        {
-            let call = crate::grpc::client::Call::with_message(
-                "/shoal.v1.Audit/RecordLogout",
-                request.into_request(),
-            );
-            crate::grpc::client::Connection(&mut self.inner).message(call)
-        }
-    }
-}
-/// Generated server implementations.
-pub mod audit_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
-    #[async_trait]
-    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
-        /// Appends events to the cluster's history.
-        async fn record_audit_events(
-            &self,
-            request: tonic::Request<super::RecordAuditEventsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordAuditEventsResponse>,
-            tonic::Status,
-        >;
-        /// Adds a session to a token, and removes the token's expired and excess sessions.
-        async fn record_login(
-            &self,
-            request: tonic::Request<super::RecordLoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLoginResponse>,
-            tonic::Status,
-        >;
-        /// Removes a session from a token, if both still exist.
-        async fn record_logout(
-            &self,
-            request: tonic::Request<super::RecordLogoutRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecordLogoutResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Collects audit events, logins and logouts on the leader. Only managers may call it.
-    #[derive(Debug)]
-    pub struct AuditServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AuditServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
-    where
-        T: Audit,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-        B: Body<Data = Bytes>,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            use crate::grpc::server::{Call, Responses};
-            let inner = Arc::clone(&self.inner);
-            let call = Call {
-                request: req.map(tonic::body::Body::new),
-                accept_compression: self.accept_compression_encodings,
-                send_compression: self.send_compression_encodings,
-                max_request_bytes: self.max_decoding_message_size,
-                max_response_bytes: self.max_encoding_message_size,
-            };
-            match call.request.uri().path() {
-                "/shoal.v1.Audit/RecordAuditEvents" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_audit_events(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordLogin" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_login(s, r),
-                        Responses::message,
-                    )
-                }
-                "/shoal.v1.Audit/RecordLogout" => {
-                    call.with_message(
-                        inner,
-                        |s, r| T::record_logout(s, r),
-                        Responses::message,
-                    )
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AuditServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "shoal.v1.Audit";
-    impl<T> tonic::server::NamedService for AuditServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-crate::grpc::wire_message!(RecordAuditEventsRequest);
-crate::grpc::wire_message!(RecordAuditEventsResponse);
-crate::grpc::wire_message!(RecordLoginRequest);
-crate::grpc::wire_message!(RecordLoginResponse);
-crate::grpc::wire_message!(RecordLogoutRequest);
-crate::grpc::wire_message!(RecordLogoutResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Object {
     #[prost(
