@@ -49,6 +49,7 @@ pub fn begin(
     let Some(stack) = changes.stack_mut().filter(|_| is_available(store)) else { return Ok(()) };
     let mut rollout = StackRollout {
         number: stack.rollout.as_ref().map_or(0, |last| last.number) + 1,
+        state: StackRolloutState::InProgress.into(),
         revision: stack.revision,
         changed: requested.previous_revision != 0
             || !summary.created.is_empty()

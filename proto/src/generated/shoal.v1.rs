@@ -10707,16 +10707,17 @@ impl SecretChoice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum StackRolloutState {
-    InProgress = 0,
-    Succeeded = 1,
+    Unspecified = 0,
+    InProgress = 1,
+    Succeeded = 2,
     /// The rollout has failed, and was not undone.
-    Failed = 2,
+    Failed = 3,
     /// The deploy has failed, and the leader is undoing it.
-    RollingBack = 3,
+    RollingBack = 4,
     /// The deploy has failed, and was undone.
-    RolledBack = 4,
+    RolledBack = 5,
     /// Both the deploy and its automatic rollback have failed.
-    RollbackFailed = 5,
+    RollbackFailed = 6,
 }
 impl StackRolloutState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -10725,6 +10726,7 @@ impl StackRolloutState {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
+            Self::Unspecified => "STACK_ROLLOUT_STATE_UNSPECIFIED",
             Self::InProgress => "STACK_ROLLOUT_STATE_IN_PROGRESS",
             Self::Succeeded => "STACK_ROLLOUT_STATE_SUCCEEDED",
             Self::Failed => "STACK_ROLLOUT_STATE_FAILED",
@@ -10736,6 +10738,7 @@ impl StackRolloutState {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
+            "STACK_ROLLOUT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
             "STACK_ROLLOUT_STATE_IN_PROGRESS" => Some(Self::InProgress),
             "STACK_ROLLOUT_STATE_SUCCEEDED" => Some(Self::Succeeded),
             "STACK_ROLLOUT_STATE_FAILED" => Some(Self::Failed),

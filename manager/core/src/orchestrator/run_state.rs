@@ -102,18 +102,21 @@ fn must_stop(service: &Service, task: &Task) -> bool {
     task.desired <= TaskState::Running && !is_finished
 }
 
-/// Describes an unmet dependency of a completed one-shot that a starting service depends on. The
-/// one-shot does not run again, so it cannot hold the service back itself.
+/// Describes an unmet dependency of a one-shot that the service depends on. A one-shot that was
+/// skipped, or had completed before a start, does not run, so it cannot hold the service back itself.
 pub(super) fn unmet_indirectly(store: &Store, service: &Service) -> Option<String> {
-    service.run.changed_at?;
     let has_started = |task: &Arc<Task>| {
         task.meta.created_version > service.run.last_task_version && task.had_container()
     };
-    if store.service_tasks(service.id).any(has_started) {
+    let is_starting =
+        service.run.changed_at.is_some() && !store.service_tasks(service.id).any(has_started);
+    if !is_starting && service.is_updated() {
         return None;
     }
-    let completed = dependencies(store, vec![service], |other| counts(store, other).completed > 0);
-    completed.into_values().find_map(|other| dependency::unmet(store, other))
+    let is_idle =
+        |other: &Service| other.job.skipped || is_starting && counts(store, other).completed > 0;
+    let idle = dependencies(store, vec![service], is_idle);
+    idle.into_values().find_map(|other| dependency::unmet(store, other))
 }
 
 /// Returns when to check [`unmet_indirectly`] again, if it holds back a task.

@@ -192,6 +192,7 @@ impl Site {
         let is_due = system_time(&status.since?) + Duration::from_secs(5) <= self.cluster.now;
         let state = match task.state() {
             state if state.is_terminal() || task.node.is_none() => return None,
+            _ if task.is_live() && task.held_until(self.cluster.now).is_some() => return None,
             state if state < task.desired => task.desired.min(TaskState::Shutdown),
             TaskState::Running if is_migration && is_due && is_broken => TaskState::Failed,
             TaskState::Running if is_migration && is_due => TaskState::Complete,
@@ -246,6 +247,13 @@ fn rollback_with_a_failing_migration_keeps_the_site_and_can_skip_it() {
         assert_eq!(site.deploy(&app(2)), Succeeded);
         assert_eq!(site.started, ["db:2", "migrate:2", "web:2", "web:2"]);
     }
+}
+
+#[test]
+fn skipped_migration_still_makes_its_dependents_wait_for_the_database() {
+    let mut site = Site { broken: "db:1", ..Site::running(&[app(1), app(2)]) };
+    assert_eq!(site.roll_back(RollbackOptions { skip_jobs: true, ..Default::default() }), Failed);
+    assert_eq!(site.serving(), ["web:2"; 2]);
 }
 
 #[test]

@@ -10,7 +10,8 @@ import {
   type DeployStackResponse,
   RolloutState,
   type RolloutStatus,
-  type Stack, StackRolloutState,
+  type Stack,
+  StackRolloutState,
 } from "@/generated";
 import { nameOf } from "@/model/objects";
 import { paths } from "@/model/paths";
@@ -65,7 +66,9 @@ export function Rollout({ stack }: { stack: Stack }) {
   const rollout = stack.rollout;
   const failure = rollout && FAILURES[rollout.state];
   if (!rollout || !failure) return null;
-  const action = rollout.restoredRevision ? `rollback to revision ${rollout.restoredRevision}` : `deploy of revision ${rollout.revision}`;
+  const action = rollout.restoredRevision
+    ? `rollback to revision ${rollout.restoredRevision}`
+    : `deploy of revision ${rollout.revision}`;
   return (
     <Notice tone="bad" title={`The ${action} ${failure}`}>
       {[...rollout.reasons, ...rollout.rollbackReasons].join("; ")}
@@ -77,7 +80,12 @@ function RolloutCard({ deployed }: { deployed: DeployStackResponse }) {
   const [progress, setProgress] = useState<Query<RolloutStatus>>({});
   useAbortableEffect(
     async (abort) => {
-      const request = { services: deployed.awaited, monitor: MONITOR_PERIOD, stackId: deployed.stack?.id, rolloutNumber: deployed.stack?.rollout?.number };
+      const request = {
+        services: deployed.awaited,
+        monitor: MONITOR_PERIOD,
+        stackId: deployed.stack?.id,
+        rolloutNumber: deployed.stack?.rollout?.number,
+      };
       const watch = () =>
         openStream(Control.method.watchRollout, request, {
           abort,

@@ -14,7 +14,8 @@ const ACTIONS = {
     label: "Stop",
     progress: "Stopping",
     icon: SquareIcon,
-    effect: "It is unavailable until you start or deploy it. Replica counts, data and logs are kept.",
+    effect:
+      "It is unavailable until you start or deploy it. Replica counts, data and logs are kept.",
   },
   [RunState.RESTARTING]: {
     label: "Restart",
@@ -40,7 +41,12 @@ export function RunStateButton({ kind, name, state }: Props) {
     return [`${progress} ${name}`, ...warnings].join("\n");
   };
   const dialog = (
-    <FormDialog title={`${label} ${name}?`} submitLabel={label} destructive={state !== RunState.STARTED} onSubmit={submit}>
+    <FormDialog
+      title={`${label} ${name}?`}
+      submitLabel={label}
+      destructive={state !== RunState.STARTED}
+      onSubmit={submit}
+    >
       <p>{effect}</p>
     </FormDialog>
   );

@@ -2,7 +2,14 @@ import { RotateCwIcon, ScalingIcon, Undo2Icon } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { PayloadKind, RunState, SecretChoice, type ServiceSpec, UpdateOrder, VolumeReplicas } from "@/generated";
+import {
+  PayloadKind,
+  RunState,
+  SecretChoice,
+  type ServiceSpec,
+  UpdateOrder,
+  VolumeReplicas,
+} from "@/generated";
 import { plural, shortImage } from "@/model/format";
 import { nameOf, replicaVolumes } from "@/model/objects";
 import { cluster, type LiveService } from "@/state/cluster";
@@ -20,12 +27,16 @@ export function ServiceActions({ service }: { service: LiveService }) {
       <DialogButton icon={Undo2Icon} dialog={<RollbackDialog name={nameOf(service)} />}>
         Roll back
       </DialogButton>
-{isStopped(service) ? <RunStateButton kind="service" name={nameOf(service)} state={RunState.STARTED} /> : <>
-<RunStateButton kind="service" name={nameOf(service)} state={RunState.STOPPED} />
-      <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
-        Restart
-      </DialogButton>
-</>}
+      {isStopped(service) ? (
+        <RunStateButton kind="service" name={nameOf(service)} state={RunState.STARTED} />
+      ) : (
+        <>
+          <RunStateButton kind="service" name={nameOf(service)} state={RunState.STOPPED} />
+          <DialogButton icon={RotateCwIcon} dialog={<RestartDialog service={service} />}>
+            Restart
+          </DialogButton>
+        </>
+      )}
       {mode?.case === "replicated" && (
         <DialogButton
           variant="primary"
@@ -134,7 +145,11 @@ function RollbackDialog({ name }: { name: string }) {
   const [selected, setSelected] = useState(0);
   const inUse = secretsOf(cluster.services.named(name)?.spec).map((used) => used.payloadId);
   const changedSecrets = (spec?: ServiceSpec) => [
-    ...new Set(secretsOf(spec).filter((used) => !inUse.includes(used.payloadId)).map((used) => used.name)),
+    ...new Set(
+      secretsOf(spec)
+        .filter((used) => !inUse.includes(used.payloadId))
+        .map((used) => used.name),
+    ),
   ];
   const earlier = useQuery(
     async (options) => {
@@ -146,7 +161,8 @@ function RollbackDialog({ name }: { name: string }) {
   const rollBack: SubmitHandler = async (field) => {
     const { revision, unchanged } = await api.control.rollbackService({
       service: name,
-      revision: BigInt(field("revision")), secrets,
+      revision: BigInt(field("revision")),
+      secrets,
     });
     return unchanged
       ? `${name} already matches revision ${revision}`
@@ -170,7 +186,11 @@ function RollbackDialog({ name }: { name: string }) {
                 This replaces the tasks that differ from the selected revision. Data in volumes is
                 not rolled back.
               </p>
-              <SelectField label="Revision" name="revision" onChange={(event) => setSelected(event.currentTarget.selectedIndex)}>
+              <SelectField
+                label="Revision"
+                name="revision"
+                onChange={(event) => setSelected(event.currentTarget.selectedIndex)}
+              >
                 {revisions.map(({ number, spec, origin }) => (
                   <option
                     key={number}
@@ -178,7 +198,11 @@ function RollbackDialog({ name }: { name: string }) {
                   >{`#${number} · ${shortImage(spec?.task?.container?.image)} · ${origin}`}</option>
                 ))}
               </SelectField>
-<SecretChoiceField names={changedSecrets(revisions[selected]?.spec)} value={secrets} onChange={setSecrets} />
+              <SecretChoiceField
+                names={changedSecrets(revisions[selected]?.spec)}
+                value={secrets}
+                onChange={setSecrets}
+              />
             </>
           )
         }

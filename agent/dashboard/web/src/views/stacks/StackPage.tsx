@@ -39,11 +39,15 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
           Roll back
         </DialogButton>
       )}
-{!services.every(isStopped) && <>
-<RunStateButton kind="stack" name={name} state={RunState.STOPPED} />
-<RunStateButton kind="stack" name={name} state={RunState.RESTARTING} />
-</>}
-{services.some(isStopped) && <RunStateButton kind="stack" name={name} state={RunState.STARTED} />}
+      {!services.every(isStopped) && (
+        <>
+          <RunStateButton kind="stack" name={name} state={RunState.STOPPED} />
+          <RunStateButton kind="stack" name={name} state={RunState.RESTARTING} />
+        </>
+      )}
+      {services.some(isStopped) && (
+        <RunStateButton kind="stack" name={name} state={RunState.STARTED} />
+      )}
       <LinkButton variant="primary" icon={PencilIcon} href={paths.editor(name)}>
         Edit
       </LinkButton>

@@ -47,15 +47,20 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
   const [secrets, setSecrets] = useState(SecretChoice.KEEP);
   const [skipJobs, setSkipJobs] = useState(false);
   const preview = useQuery(
-    (options) => api.stacks.rollbackStack({ stack, revision, secrets, skipJobs, dryRun: true, reveal: true }, options),
-    [stack, revision, secrets, skipJobs],
+    (options) =>
+      api.stacks.rollbackStack(
+        { stack, revision, secrets, skipJobs, dryRun: true, reveal: true },
+        options,
+      ),
+    [stack, revision, secrets, String(skipJobs)],
   );
   const rollBack = async () => {
     const { deployed, restoredRevision } = await api.stacks.rollbackStack({
       stack,
       revision: preview.data?.restoredRevision,
       expectedRevision: preview.data?.plan?.revision,
- secrets, skipJobs,
+      secrets,
+      skipJobs,
     });
     await showRollout(deployed);
     return `Restoring revision ${restoredRevision} of ${stack}`;
@@ -73,10 +78,15 @@ export function RollbackStackDialog({ stack, revision }: { stack: string; revisi
         {({ plan, restoredRevision, changedSecrets }) => (
           <>
             <p>
-This deploys revision {restoredRevision} again. Backup policies and the data in volumes stay as they are.
-</p>
-<SecretChoiceField names={changedSecrets} value={secrets} onChange={setSecrets} />
-<Checkbox label="Do not run jobs and migrations again" checked={skipJobs} onChange={(event) => setSkipJobs(event.currentTarget.checked)} />
+              This deploys revision {restoredRevision} again. Backup policies and the data in
+              volumes stay as they are.
+            </p>
+            <SecretChoiceField names={changedSecrets} value={secrets} onChange={setSecrets} />
+            <Checkbox
+              label="Do not run jobs and migrations again"
+              checked={skipJobs}
+              onChange={(event) => setSkipJobs(event.currentTarget.checked)}
+            />
             {plan && <PlanView plan={plan} />}
           </>
         )}
