@@ -31,7 +31,7 @@ mod system;
 mod tasks;
 mod token;
 mod usage;
-mod volume;
+pub(crate) mod volume;
 
 use std::ffi::OsString;
 use std::path::PathBuf;

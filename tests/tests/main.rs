@@ -24,6 +24,7 @@ mod network_volumes;
 mod networking;
 mod public_api;
 mod real_world_compose;
+mod remote_names;
 mod resilience;
 mod services;
 mod simulation;

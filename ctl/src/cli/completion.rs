@@ -13,15 +13,19 @@ use shoal_proto::v1::{
     ListNodesRequest, ListSecretsRequest, ListServicesRequest, ListStacksRequest,
     ListVolumesRequest,
 };
+use shoal_rpc::client::ALL_NODES;
 
 use crate::cli::connection::ConnectionArgs;
 use crate::client::{Client, ReadConsistency};
 use crate::command::Cli;
+use crate::command::volume::locate;
 use crate::ui::output;
 pub(crate) use scripts::Completion;
 
 /// Timeout for fetching names from the agent. It is short because completion is interactive.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the names on other nodes, after which only local names are offered.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Completion kind for network names plus `bridge`, `host` and `none`.
 const NETWORK_MODE: &str = "NETWORK MODE";
 /// Completion kind for the `CONTAINER:` prefix of a container path.
@@ -263,8 +267,17 @@ async fn names(connection: &ConnectionArgs, kind: &str) -> anyhow::Result<Vec<St
 pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Result<Vec<String>> {
     Ok(match kind {
         "CONTAINER" => {
-            let request = ListContainersRequest { all: true, sizes: false, ..Default::default() };
-            let found = client.containers.list_containers(request).await?.into_inner().containers;
+            let request = |node: &str| ListContainersRequest {
+                all: true,
+                node: node.to_owned(),
+                ..Default::default()
+            };
+            let everywhere = client.containers.list_containers(request(ALL_NODES));
+            let found = match tokio::time::timeout(CLUSTER_TIMEOUT, everywhere).await {
+                Ok(Ok(found)) => found,
+                _ => client.containers.list_containers(request("")).await?,
+            };
+            let found = found.into_inner().containers;
             // Offer service containers by slot name, which outlives the task ID.
             let called = |name: &str, task: &str| {
                 let slot = name.strip_suffix(task).and_then(|name| name.strip_suffix('.'));
@@ -282,7 +295,9 @@ pub(crate) async fn list_names(client: &mut Client, kind: &str) -> anyhow::Resul
                 .volumes
                 .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
                 .await?;
-            found.into_inner().volumes.into_iter().map(|one| one.name).collect()
+            let local = found.into_inner().volumes.into_iter().map(|one| one.name);
+            let known = tokio::time::timeout(CLUSTER_TIMEOUT, locate::known_names(client)).await;
+            local.chain(known.unwrap_or_default()).collect()
         }
         "NETWORK" => {
             let found = client.list(ListNetworksRequest::default()).await?;

@@ -61,6 +61,11 @@ pub(crate) struct TypedInspect {
 }
 
 impl TypedInspect {
+    /// Replaces each name with the result of `map`.
+    pub(crate) fn map_names(self, map: impl FnMut(String) -> String) -> Self {
+        Self { names: self.names.into_iter().map(map).collect(), ..self }
+    }
+
     pub(crate) async fn run(self, client: &mut Client, kind: Kind) -> anyhow::Result<ExitCode> {
         inspect_all(client, Some(kind), self.names, &self.output_format, false).await
     }

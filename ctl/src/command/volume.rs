@@ -3,6 +3,7 @@
 mod archive;
 mod backup;
 mod cluster_ls;
+pub(crate) mod locate;
 mod operation;
 pub(super) mod records;
 mod recover;
@@ -10,6 +11,7 @@ pub(super) mod relocate;
 mod remove;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -23,11 +25,15 @@ use tonic::Status;
 use super::container::options::pairs;
 use super::prune::{PruneFilter, print_reclaimed, report};
 use super::{ListArgs, inspect};
+use crate::cli::all_nodes::for_each_node;
 use crate::client::Client;
 use crate::ui::confirm::{self, confirm};
 use crate::ui::listing::{Row, Table, label, labels};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
+
+/// How long `ls` waits for the managers, which a local listing does not need.
+const HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -47,8 +53,14 @@ pub(crate) enum Command {
     /// Let services start with an empty volume or host path in place of their data
     Reset(recover::Reset),
     /// Display detailed information on one or more volumes
-    Inspect(inspect::TypedInspect),
-    /// Remove unused volumes and their data from this node
+    Inspect {
+        #[command(flatten)]
+        args: inspect::TypedInspect,
+        /// Inspect the copy on this node, like NAME@NODE [default: the local or the current copy]
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        node: Option<String>,
+    },
+    /// Remove unused volumes and their data
     ///
     /// For a host path, or a volume whose node was removed, removes only the cluster's record.
     #[command(visible_alias = "remove")]
@@ -59,8 +71,11 @@ pub(crate) enum Command {
         /// Do not prompt if a service needs a volume, and do not fail if a volume does not exist
         #[arg(short, long)]
         force: bool,
+        /// Remove the copy on this node, like NAME@NODE [default: the local or the only copy]
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        node: Option<String>,
     },
-    /// Remove unused anonymous volumes and their data from this node
+    /// Remove unused anonymous volumes and their data from a node
     Prune(Prune),
     /// Move a volume and its services to another node
     Move(relocate::Move),
@@ -110,6 +125,9 @@ pub(crate) struct Ls {
     /// List the volumes and writable host paths of all nodes, with size, users and last backup
     #[arg(long)]
     all_nodes: bool,
+    /// List the volumes of another node
+    #[arg(long, conflicts_with = "all_nodes", value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
 }
 
 /// Options for `ctl volume prune`.
@@ -125,6 +143,12 @@ pub(crate) struct Prune {
     /// stale=true (only the copies left by a move, restore, adopt or reset)
     #[arg(long, value_name = "FILTER", value_parser = prune_filter)]
     pub(super) filter: Vec<Filter>,
+    /// Prune the volumes of another node
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    node: Option<String>,
+    /// Prune the volumes of every node
+    #[arg(long, conflicts_with = "node")]
+    all_nodes: bool,
 }
 
 impl Prune {
@@ -133,7 +157,8 @@ impl Prune {
         let filter = |key| move |value| Filter { key, value };
         let labels = filters.labels().into_iter().map(filter("label"));
         let others = filters.without_labels().into_iter().map(filter("label!"));
-        Self { all: false, force: false, filter: labels.chain(others).collect() }
+        let filter = labels.chain(others).collect();
+Self { all: false, force: false, filter, node: None, all_nodes: false }
     }
 }
 
@@ -159,9 +184,18 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Backup(args) => backup::back_up(client, args).await,
         Command::Snapshots(args) => backup::snapshots(client, args).await,
         Command::Restore(args) => backup::restore(client, args).await,
-        Command::Inspect(args) => args.run(client, inspect::Kind::Volume).await,
-        Command::Rm { volumes, force } => remove::run(client, volumes, force).await,
-        Command::Prune(args) => prune(client, &args).await,
+        Command::Inspect { args, node } => {
+            let args = args.map_names(|name| locate::qualify(name, node.as_deref()));
+            args.run(client, inspect::Kind::Volume).await
+        }
+        Command::Rm { volumes, force, node } => {
+            let names = volumes.into_iter().map(|name| locate::qualify(name, node.as_deref()));
+            remove::run(client, names.collect(), force).await
+        }
+        Command::Prune(args) => match &args.node {
+            Some(node) => prune(&mut client.for_node(node), &args).await,
+            None => for_each_node(client, args.all_nodes, async |node| prune(node, &args).await).await,
+        },
         Command::Move(args) => relocate::run(client, args).await,
         Command::Export(args) => archive::export(client, args).await,
         Command::Import(args) => archive::import(client, args).await,
@@ -169,22 +203,20 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
     }
 }
 
-async fn list(client: &mut Client) -> anyhow::Result<Vec<Volume>> {
-    Ok(client
-        .volumes
-        .list_volumes(ListVolumesRequest { sizes: false, ..Default::default() })
-        .await?
-        .into_inner()
-        .volumes)
-}
-
 async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
-    let mut volumes = list(client).await?;
+    let request = ListVolumesRequest { sizes: false, node: args.node.clone().unwrap_or_default() };
+    let mut volumes = client.volumes.list_volumes(request).await?.into_inner().volumes;
     volumes.retain(matcher(&args.filter)?);
     volumes.sort_by_cached_key(|volume| natural_key(&volume.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     args.ids.print(TABLE, &rows, &volumes)?;
     volumes.iter().for_each(|volume| backup::warn(&volume.name, volume.backup.as_ref()));
+    if args.node.is_none() && args.filter.is_empty() && !args.ids.quiet {
+        let known = tokio::time::timeout(HINT_TIMEOUT, locate::known_names(client)).await;
+        if known.iter().flatten().any(|name| volumes.iter().all(|local| local.name != *name)) {
+            output::note("Other nodes have more volumes; add --all-nodes to list them.");
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -41,6 +41,10 @@ pub const TARGET_NODE_KEY: &str = "shoal-target-node";
 /// Metadata key that makes container names resolve as in Docker: only on the serving node, and
 /// never by the name of a service.
 pub const EXACT_CONTAINER_KEY: &str = "shoal-exact-container";
+/// Metadata key that keeps a manager from searching other nodes for a standalone container.
+pub const NO_SEARCH_KEY: &str = "shoal-no-search";
+/// Object kind of a `NotFound` error for a container that exists only on other nodes.
+pub const LOCAL_CONTAINER_KIND: &str = "local container";
 /// Value of a request's `node` field that selects every node.
 pub const ALL_NODES: &str = "*";
 /// Maximum response size in bytes, sized for listings of a large cluster.

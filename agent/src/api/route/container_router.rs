@@ -1,5 +1,5 @@
-//! Resolves container names across the cluster and forwards each request for a task's container to
-//! its node. Local standalone containers take precedence.
+//! Resolves container names across the cluster and forwards each request to the container's node.
+//! Local standalone containers take precedence over tasks, and those of other nodes come last.
 //!
 //! Every container request names its target in field 1 of its first message. Only that field is
 //! decoded.
@@ -13,7 +13,7 @@ use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
-use shoal_proto::v1::{ErrorReason, TaskState};
+use shoal_proto::v1::{ErrorReason, RemoveContainerRequest, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::EXACT_CONTAINER_KEY;
@@ -27,6 +27,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service, ServiceExt};
 
+use super::fan_out::FanOut;
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle, RunningManager};
 
@@ -117,6 +118,7 @@ impl ContainerRouter {
     /// Routes a call of `method` to the node that runs the container named in `field`.
     pub(super) async fn serve(
         self,
+        fan_out: &FanOut,
         method: &str,
         field: TargetField,
         request: Request<Body>,
@@ -160,6 +162,20 @@ impl ContainerRouter {
             None => message,
         };
         head.headers.remove(CONTENT_LENGTH);
+        if let (Role::Manager(manager), Some(name), None) = (&role, &name, &found)
+            && !head.headers.contains_key(EXACT_CONTAINER_KEY)
+            && !head.headers.contains_key(LOCAL_ONLY_HEADER)
+        {
+            // Scripts run `rm -f NAME` to free the name on this node, whether or not it is taken.
+            let needs_node = method == "RemoveContainer"
+                && RemoveContainerRequest::decode(&message[..]).map_err(invalid)?.force;
+            let remote = fan_out.find_container(&head, &manager.store(), name, needs_node).await?;
+            if let Some((node, id)) = remote {
+                let message = with_target(field, &message, id).map_err(invalid)?;
+                let request = Request::from_parts(head, prepend_message(&message, rest));
+                return self.forward_to_node(&node, request).await;
+            }
+        }
         let request = Request::from_parts(head, prepend_message(&message, rest));
         let response = match found.as_ref().and_then(|found| Some((found, found.address.clone()?)))
         {

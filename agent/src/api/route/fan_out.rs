@@ -3,6 +3,7 @@
 //! A worker's response is untrusted. Its size and duration are limited, and the manager, not the
 //! worker, records which node it came from. A node that fails costs only its own share.
 
+mod container_search;
 mod container_stats;
 mod listing;
 mod network_check;

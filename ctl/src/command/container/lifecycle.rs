@@ -13,6 +13,8 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::Transport;
 use tokio::task::JoinHandle;
+use shoal_proto::StatusExt;
+use shoal_rpc::client::LOCAL_CONTAINER_KIND;
 use tonic::{Code, Status};
 
 use super::attach_stdio::Session;
@@ -245,7 +247,12 @@ pub(super) async fn remove(client: &mut Client, args: Remove) -> anyhow::Result<
     };
     for_each_concurrent(client, &containers, send, |name, removed| match removed {
         // `rm -f` succeeds if the container does not exist.
-        Err(status) if force && status.code() == Code::NotFound => Ok(()),
+        Err(status) if force && status.code() == Code::NotFound => {
+            if status.error_info().is_some_and(|info| info.kind == LOCAL_CONTAINER_KIND) {
+                output::note(format!("warning: {}", status.message()));
+            }
+            Ok(())
+        }
         removed => outcome.add(removed.map(warn), |()| name.to_owned()),
     })
     .await?;

@@ -7,11 +7,14 @@ use shoal_proto::v1::{
     GetConfigRequest, GetNodeRequest, GetSecretRequest, GetServiceRequest, InspectContainerRequest,
     InspectImageRequest, ListTasksRequest, PayloadKind, PayloadSummary, Task, VolumeRequest,
 };
+use shoal_rpc::client::NO_SEARCH_KEY;
 use tonic::{Code, Status};
 
 use super::{FormatArgs, Inspected};
 use crate::client::Client;
 use crate::command::node;
+use crate::command::volume::locate;
+use crate::ui::output;
 
 /// The type of object to inspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -27,7 +30,8 @@ pub(crate) enum Kind {
     Config,
 }
 
-/// Tries each object type in order and returns the first match for `name`.
+/// Tries each object type in order and returns the first match for `name`. The containers and
+/// volumes of other nodes come last, because finding them queries every node.
 ///
 /// # Errors
 ///
@@ -39,8 +43,15 @@ pub(super) async fn by_name(
     output_format: &FormatArgs,
 ) -> Result<Inspected, Status> {
     let mut first_error = None;
+    let mut local = Client::new(client.transport().with_metadata(NO_SEARCH_KEY, "1"));
     for kind in Kind::value_variants() {
-        match by_kind(client, *kind, name, sizes).await {
+        if *kind == Kind::Volume {
+            let found = local.volumes.inspect_volume(VolumeRequest { name: name.to_owned() }).await;
+            if found.is_err_and(|status| status.code() == Code::NotFound || name.contains('@')) {
+                continue;
+            }
+        }
+        match by_kind(&mut local, *kind, name, sizes).await {
             Err(status) if status.code() == Code::NotFound => {}
             // The name may not be a valid image reference.
             Err(_) if *kind == Kind::Image => {}
@@ -51,6 +62,12 @@ pub(super) async fn by_name(
             Ok(found) if *kind == Kind::Container => {
                 return Ok(container_or_task(client, name, found, output_format).await);
             }
+            found => return found,
+        }
+    }
+    for kind in [Kind::Container, Kind::Volume] {
+        match by_kind(client, kind, name, sizes).await {
+            Err(status) if status.code() == Code::NotFound => {}
             found => return found,
         }
     }
@@ -107,7 +124,10 @@ pub(super) async fn by_kind(
             Inspected::new(inspect_json::network(&network), &network)
         }
         Kind::Volume => {
-            let volume = client.volumes.inspect_volume(VolumeRequest { name }).await?.into_inner();
+            let (_, volume) = locate::find(client, &name).await?;
+            if !volume.node_name.is_empty() {
+                output::note(format!("Volume {name} is on node {}.", volume.node_name));
+            }
             Inspected::new(inspect_json::volume(&volume), &volume)
         }
         Kind::Service => {

@@ -96,7 +96,10 @@ async fn locate(
     };
     found.retain(|volume| volume.state() == VolumeState::Ready);
     match &found[..] {
-        [] => Ok((client.clone(), any_copy)),
+        [] => {
+            let (node, volume) = super::locate::find(client, name).await?;
+            Ok((node, ExportVolumeRequest { name: volume.name, ..any_copy }))
+        }
         [one] => {
             let request =
                 ExportVolumeRequest { name: one.name.clone(), copy_id: one.copy_id.clone() };

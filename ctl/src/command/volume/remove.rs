@@ -4,10 +4,11 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use shoal_docker::filter::volume::dependents;
-use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume, VolumeRequest};
+use shoal_proto::StatusExt;
+use shoal_proto::v1::{ClusterVolumeRequest, ListNodesRequest, NodeState, Volume};
 use tonic::{Code, Status};
 
-use super::records;
+use super::{locate, records};
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
 use crate::ui::confirm::accept;
@@ -57,12 +58,26 @@ async fn is_current_copy_unavailable(client: &mut Client, name: &str) -> Result<
     }))
 }
 
-async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<()> {
-    let request = || VolumeRequest { name: name.to_owned() };
-    let volume = match client.volumes.inspect_volume(request()).await {
+/// Removes the volume or record `NAME[@NODE]`.
+async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<()> {
+    let (mut node, request) = locate::split(client, text);
+    let mut found = node.volumes.inspect_volume(request.clone()).await;
+    if found.as_ref().is_err_and(|status| status.code() == Code::NotFound)
+        && request.name == text
+        && let Some(copy) = remote_copy(client, text, force).await?
+    {
+        output::note(format!("Volume {text} is on node {}.", copy.node_name));
+        node = client.for_node(&copy.node_id);
+        found = node.volumes.inspect_volume(request.clone()).await;
+    }
+    let name = &request.name;
+    let volume = match found {
         Ok(found) => found.into_inner(),
-        Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => {
-            return remove_record(client, name, force, status).await;
+        Err(status)
+            if matches!(status.code(), Code::NotFound | Code::InvalidArgument)
+                || text.starts_with('/') =>
+        {
+            return remove_record(client, text, force, status).await;
         }
         // A volume with unreadable metadata can still be removed.
         Err(_) if force => Volume::default(),
@@ -79,11 +94,33 @@ async fn remove(client: &mut Client, name: &str, force: bool) -> anyhow::Result<
     } else if warn_if_last_copy(client, &volume).await {
         accept(&format!("delete the stale copy of {name}"), force)?;
     }
-    client.volumes.remove_volume(request()).await?;
+    node.volumes.remove_volume(request).await?;
     Ok(())
 }
 
-/// Removes the record of a host path, or of a volume that no node has. `not_found` is this node's
+/// Returns the copy to remove for a name that this node does not have.
+async fn remote_copy(client: &mut Client, name: &str, force: bool) -> Result<Option<Volume>, Status> {
+    let mut copies = locate::copies(client, name).await;
+    if copies.is_empty() {
+        return Ok(None);
+    }
+    let mut records = records::list(client).await?;
+    records.retain(|record| record.name == name);
+    let is_current = |copy: &Volume| records.iter().any(|record| record.node_id == copy.node_id);
+    // Scripts run `rm -f NAME` to free the name on this node, whether or not it is taken. And if the
+    // current copy is lost, the name refers to its record, and the other copies may be the last.
+    if (force || !records.is_empty()) && !copies.iter().any(is_current) {
+        let choices = locate::choices(&copies);
+        output::note(format!("warning: to remove {name} from another node, use {choices}"));
+        return Ok(None);
+    }
+    match copies.len() {
+        1 => Ok(copies.pop()),
+        _ => Err(locate::ambiguous(name, &copies)),
+    }
+}
+
+/// Removes the record of a host path, or of a volume that no node has. `not_found` is the node's
 /// error for the name.
 async fn remove_record(
     client: &mut Client,
@@ -94,14 +131,15 @@ async fn remove_record(
     // A worker cannot read the records.
     let all = records::list(client).await.unwrap_or_default();
     let Some(record) = all.iter().find(|record| records::is_named(record, name)) else {
-        let is_ignored = force && not_found.code() == Code::NotFound;
+        let is_node = not_found.error_info().is_some_and(|info| info.kind == "node");
+let is_ignored = force && not_found.code() == Code::NotFound && !is_node;
         return if is_ignored { Ok(()) } else { Err(not_found.into()) };
     };
     let nodes = client.list(ListNodesRequest::default()).await?;
     let node = nodes.into_iter().find(|node| node.id == record.node_id);
     let copies = node.and_then(|node| node.description).unwrap_or_default().volumes;
     if !records::is_path(record) && copies.get(&record.name).is_some_and(|copy| !copy.removed) {
-        bail!("volume {} is on node {}; remove it there", record.name, record.node_name);
+        bail!("volume {0} is on node {1}; to delete it, use {0}@{1}", record.name, record.node_name);
     }
     output::note(format!(
         "This removes the cluster's record of {}. No files are deleted, but a service that mounts \

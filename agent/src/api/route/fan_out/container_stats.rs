@@ -56,10 +56,10 @@ impl Call {
                     let node = Target { id: found.node_id, name: found.node, is_down: false };
                     (node, found.task.id.to_string())
                 }
-                None => {
-                    let container = self.nodes.standalone.target(name)?;
-                    (self.local(), container.id().to_owned())
-                }
+                None => match self.find_container(&store, name, false).await? {
+                    Some(found) => found,
+                    None => (self.local(), self.nodes.standalone.target(name)?.id().to_owned()),
+                },
             };
             placement.entry(node).or_default().push(id);
         }
