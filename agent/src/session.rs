@@ -177,6 +177,7 @@ async fn run_session(
     conflicts.mark_changed();
     let mut encryption = node.network.encryption();
     let mut addresses = node.network.host_addresses();
+    let mut log_services = node.task_logs.services();
     let mut description = node.describe();
     description.volumes = volumes.borrow_and_update().clone();
     let metrics = node.metrics_listen.filter(|address| !address.ip().is_loopback());
@@ -252,11 +253,13 @@ async fn run_session(
                 let warnings = warnings.filter(|warnings| *warnings != Default::default());
                 let encryption = encryption.borrow().clone();
                 let host_addresses = addresses.borrow().iter().map(ToString::to_string).collect();
-                let inventory = Inventory { encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
+                let log_service_ids = log_services.borrow().iter().cloned().collect();
+                let inventory = Inventory { log_service_ids, encryption, warnings, volumes, unschedulable_reason, port_conflicts, host_addresses };
                 outbound.send(wrap(agent_message::Message::Inventory(inventory))).await?;
             }
             // The next iteration sends the inventory.
             Ok(()) = encryption.changed() => conflicts.mark_changed(),
+            Ok(()) = log_services.changed() => conflicts.mark_changed(),
             Ok(()) = addresses.changed() => conflicts.mark_changed(),
             Ok(()) = warnings.changed() => conflicts.mark_changed(),
             Ok(()) = announcement.changed() => conflicts.mark_changed(),
@@ -276,6 +279,7 @@ async fn run_session(
                     }
                     Some(Message::Assignments(assignments)) => queue.push(assignments.decode_shared()?, &applied_tx),
                     Some(Message::LogSubscription(subscription)) => logs.handle(subscription),
+                    Some(Message::DiscardLogs(removed)) => node.task_logs.discard(&removed.service_ids),
                     Some(Message::Redirect(redirect)) => {
                         managers.redirect(Some(redirect.address));
                         return Ok(SessionEnd::Redirected);

@@ -40,7 +40,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::join::{check_protocol, missing};
-use crate::logs::{LogBroker, verify_origin};
+use crate::logs::LogBroker;
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::throttle::Throttle;
@@ -186,11 +186,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             subscription
                 .get_or_insert_with(|| broker.finish_when_dropped(part.subscription_id.clone()));
             let store = self.shared.raft.store();
-            for entry in part.entries {
-                let Some(entry) = verify_origin(&store, node, entry) else { continue };
-                if reader.send(part.subscription_id.clone(), entry).await.is_none() {
-                    return Err(Status::cancelled("the log reader disconnected"));
-                }
+            if reader.publish(&store, node, part).await.is_none() {
+                return Err(Status::cancelled("the log reader disconnected"));
             }
         }
         if let Some(subscription) = subscription {

@@ -2,34 +2,40 @@
 //! come back on separate streams.
 
 mod cursor;
+mod merge;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use shoal_core::store::Store;
-use shoal_proto::NodeId;
 use shoal_proto::v1::manager_message::Message;
-use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, ManagerMessage};
+use shoal_proto::v1::{DiscardLogs, LogEntry, LogSubscription, ManagerMessage, PublishLogsRequest};
+use shoal_proto::{NodeId, ServiceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 
 pub(crate) use cursor::{LinePosition, LogCursor};
+use merge::Merge;
 
 /// Maximum number of entries queued for one client. Node streams block when the queue is full.
 const BACKLOG: usize = 256;
-/// Maximum bytes queued per node request. Equal to the maximum message size.
-const BACKLOG_BYTES: u32 = 4 << 20;
+/// Maximum bytes queued per node request. A larger entry is queued alone.
+const BACKLOG_BYTES: u32 = 64 << 10;
+/// How long an unresponsive node may hold up the lines of other nodes.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Overwrites an entry's origin fields with the cluster's own data, so that nodes cannot spoof
 /// them. Returns `None` if the task belongs to another node. Entries of deleted tasks are accepted
-/// if the node has other tasks of that service, including terminated ones.
-pub(crate) fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
+/// if the node is known to have run that service.
+fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<LogEntry> {
     entry.node_id = node.to_string();
     // An entry has one cursor per stream. More would take memory that the backlog does not count.
     entry.after.truncate(2);
     entry.after.shrink_to_fit();
-    match entry.task_id.parse().ok().and_then(|task| store.task(task)) {
+    match store.task(entry.task_id.parse().ok()?) {
         Some(task) if task.node == Some(node) => {
             entry.service_name = task.service_name.to_string();
             entry.slot = task.slot.0;
@@ -37,8 +43,10 @@ pub(crate) fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) ->
         }
         Some(_) => None,
         None => {
-            let mut known = store.node_tasks(node);
-            known.any(|task| *task.service_name == *entry.service_name).then_some(entry)
+            let service = store.service_by_name(&entry.service_name)?.id;
+            let has_run = store.node(node)?.status.log_service_ids.contains(&service.to_string())
+                || store.node_tasks(node).any(|task| task.service == service);
+            has_run.then_some(entry)
         }
     }
 }
@@ -63,22 +71,49 @@ struct State {
     number: u64,
 }
 
-/// A log entry with its request ID and its permit from the byte budget.
-type Line = (String, LogEntry, OwnedSemaphorePermit);
+/// A log entry with its permit from the byte budget.
+type Queued = (LogEntry, OwnedSemaphorePermit);
+/// A request ID with an entry, or with `None` after the last stored line.
+type Line = (String, Option<Queued>);
 
 /// The sink for the lines that a node sends for one request.
 #[derive(Clone)]
 pub(crate) struct LogSink {
     lines: mpsc::Sender<Line>,
     budget: Arc<Semaphore>,
+    /// Whether the request is for removed tasks. The node may include a task that has just started.
+    only_removed: bool,
 }
 
 impl LogSink {
+    /// Verifies and passes on a message from `node`. Returns `None` if the client has disconnected.
+    pub(crate) async fn publish(
+        &self,
+        store: &Store,
+        node: NodeId,
+        part: PublishLogsRequest,
+    ) -> Option<()> {
+        // Agents of Shoal 0.1 end a request that does not follow with an empty message.
+        let is_caught_up = part.caught_up || part.entries.is_empty();
+        for entry in part.entries {
+            if self.only_removed && entry.task_id.parse().is_ok_and(|id| store.task(id).is_some()) {
+                continue;
+            }
+            if let Some(entry) = verify_origin(store, node, entry) {
+                self.send(part.subscription_id.clone(), entry).await?;
+            }
+        }
+        if is_caught_up {
+            self.lines.send((part.subscription_id, None)).await.ok()?;
+        }
+        Some(())
+    }
+
     /// Sends an entry, waiting for capacity. Returns `None` if the client has disconnected.
-    pub(crate) async fn send(&self, request_id: String, entry: LogEntry) -> Option<()> {
+    async fn send(&self, request_id: String, entry: LogEntry) -> Option<()> {
         let bytes = u32::try_from(entry.encoded_len()).unwrap_or(u32::MAX).min(BACKLOG_BYTES);
         let permit = Arc::clone(&self.budget).acquire_many_owned(bytes).await.ok()?;
-        self.lines.send((request_id, entry, permit)).await.ok()
+        self.lines.send((request_id, Some((entry, permit)))).await.ok()
     }
 }
 
@@ -143,6 +178,9 @@ pub(crate) struct Subscription<'a> {
     senders: Option<Senders>,
     /// Outstanding request IDs and their nodes.
     open: BTreeMap<String, NodeId>,
+    merge: Merge<Queued>,
+    /// Since when the merge has been holding lines back.
+    blocked_since: Option<Instant>,
 }
 
 impl LogBroker {
@@ -153,6 +191,19 @@ impl LogBroker {
     pub(crate) fn add_session(&self, node: NodeId, sender: mpsc::Sender<ManagerMessage>) {
         self.state().sessions.insert(node, sender);
         self.connections.send_replace(());
+    }
+
+    /// Makes `node` delete the logs of those `services` that no longer exist.
+    pub(crate) fn discard_removed(&self, store: &Store, node: NodeId, services: &[ServiceId]) {
+        let removed = services.iter().filter(|id| store.service(**id).is_none());
+        let service_ids: Vec<_> = removed.map(ToString::to_string).collect();
+        if !service_ids.is_empty()
+            && let Some(session) = self.state().sessions.get(&node)
+        {
+            // The next heartbeat retries.
+            let message = Some(Message::DiscardLogs(DiscardLogs { service_ids }));
+            let _ = session.try_send(ManagerMessage { message });
+        }
     }
 
     /// Returns a receiver that is notified whenever a node connects.
@@ -193,35 +244,44 @@ impl LogBroker {
         let (line_sender, lines) = mpsc::channel(BACKLOG);
         let (lost_sender, lost) = mpsc::unbounded_channel();
         let senders = Some((line_sender, lost_sender));
-        Subscription { broker: self, lines, lost, senders, open: BTreeMap::new() }
+        Subscription {
+            broker: self,
+            lines,
+            lost,
+            senders,
+            open: BTreeMap::new(),
+            merge: Merge::new(),
+            blocked_since: None,
+        }
     }
 }
 
 impl Subscription<'_> {
-    /// Requests the logs of `tasks` from a node and returns the request ID. Returns `None` if the
-    /// node has no session or its queue is full.
+    /// Sends a request to a node and returns its ID. With `is_merged`, other lines wait for the
+    /// node's stored lines. Returns `None` if the node has no session or its queue is full.
     pub(crate) fn request(
         &mut self,
         node: NodeId,
-        tasks: &BTreeSet<String>,
-        options: LogOptions,
+        request: LogSubscription,
+        is_merged: bool,
     ) -> Option<String> {
         let mut state = self.broker.state();
         state.number += 1;
         let id = state.number.to_string();
-        let message = Message::LogSubscription(LogSubscription {
-            id: id.clone(),
-            task_ids: tasks.iter().cloned().collect(),
-            options: Some(options),
-            close: false,
-        });
+        let options = request.options.unwrap_or_default();
+        let only_removed = !request.service_ids.is_empty();
+        let message = Message::LogSubscription(LogSubscription { id: id.clone(), ..request });
         let session = state.sessions.get(&node)?.clone();
         let (lines, lost) = self.senders.clone()?;
         session.try_send(ManagerMessage { message: Some(message) }).ok()?;
-        let lines = LogSink { lines, budget: Arc::new(Semaphore::new(BACKLOG_BYTES as usize)) };
+        let budget = Arc::new(Semaphore::new(BACKLOG_BYTES as usize));
+        let lines = LogSink { lines, budget, only_removed };
         let reader = Reader { node, session, follows: options.follow, lines, lost };
         state.readers.insert(id.clone(), reader);
         self.open.insert(id.clone(), node);
+        if is_merged {
+            self.merge.expect(&id);
+        }
         Some(id)
     }
 
@@ -232,13 +292,30 @@ impl Subscription<'_> {
 
     /// Returns the next event, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<LogEvent> {
-        tokio::select! {
-            Some((request_id, entry, _)) = self.lines.recv() => Some(LogEvent::Line(request_id, entry)),
-            Some((request_id, node)) = self.lost.recv() => {
-                self.open.remove(&request_id);
-                Some(LogEvent::Lost(request_id, node))
+        loop {
+            if let Some((request_id, (entry, _permit))) = self.merge.pop() {
+                self.blocked_since = None;
+                return Some(LogEvent::Line(request_id, entry));
             }
-            else => None,
+            let deadline = (!self.merge.is_empty())
+                .then(|| *self.blocked_since.get_or_insert_with(Instant::now) + MERGE_TIMEOUT);
+            let timeout = async {
+                tokio::time::sleep_until(deadline?).await;
+                Some(())
+            };
+            tokio::select! {
+                Some((request_id, line)) = self.lines.recv() => match line {
+                    Some(line) => self.merge.push(request_id, line.0.time, line),
+                    None => self.merge.release(&request_id),
+                },
+                Some((request_id, node)) = self.lost.recv() => {
+                    self.open.remove(&request_id);
+                    self.merge.release(&request_id);
+                    return Some(LogEvent::Lost(request_id, node));
+                }
+                Some(()) = timeout => self.merge.release_awaited(),
+                else => return None,
+            }
         }
     }
 }
@@ -263,14 +340,16 @@ impl Drop for Subscription<'_> {
 
 #[cfg(test)]
 mod tests {
+    use shoal_proto::v1::LogOptions;
+
     use super::*;
 
     const NODE: NodeId = NodeId::from_bits(1);
 
     fn request(subscription: &mut Subscription<'_>, follow: bool) -> String {
         let options = LogOptions { follow, ..LogOptions::default() };
-        let tasks = BTreeSet::from(["task".to_owned()]);
-        subscription.request(NODE, &tasks, options).expect("the node is connected")
+        let request = LogSubscription { options: Some(options), ..Default::default() };
+        subscription.request(NODE, request, true).expect("the node is connected")
     }
 
     async fn lost(subscription: &mut Subscription<'_>) -> String {

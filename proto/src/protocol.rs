@@ -21,6 +21,8 @@ pub enum Feature {
     RunStates,
     /// Stacks record their rollout and the secret values of their project, and jobs can be skipped.
     StackRollouts,
+    /// Nodes retain the logs of removed tasks, and report when they have sent all stored lines.
+    LogRetention,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -46,6 +48,7 @@ impl Feature {
             Self::Ownership
             | Self::RunStates
             | Self::StackRollouts
+            | Self::LogRetention
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails

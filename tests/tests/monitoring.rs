@@ -1,6 +1,7 @@
 //! Metrics, alerts and log shipping.
 
 mod alerts;
+mod log_retention;
 mod log_shipping;
 mod metrics;
 mod stack_filter;

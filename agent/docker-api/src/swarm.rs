@@ -1,6 +1,7 @@
 //! Swarm endpoints. The native calls behind them succeed only on managers.
 
 mod cluster;
+mod logged_tasks;
 mod nodes;
 mod payloads;
 mod service_writes;

@@ -21,6 +21,7 @@ mod ops;
 mod span;
 mod standalone;
 mod task;
+mod task_logs;
 mod volume;
 mod volume_steps;
 
@@ -38,4 +39,5 @@ pub use node::{DockerSockets, LeaderClient, Node, NodeConfig, Payloads};
 pub use ops::usage;
 pub use standalone::{PayloadLookup, StandaloneContainers, StandaloneError};
 pub use task::{Tasks, collect_garbage};
+pub use task_logs::{TaskLog, TaskLogs};
 pub use volume_steps::{ClientTls, VolumeSteps};

@@ -43,6 +43,7 @@ use tokio::sync::watch;
 
 use crate::host::opaque_arc::Handle;
 use crate::log_shipper::LogShipper;
+use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
 
 pub(crate) use cluster_view::ClusterView;
@@ -112,6 +113,8 @@ pub struct Shared {
     pub(crate) log_driver: LogDriver,
     /// Sends container logs to collectors.
     pub log_shipper: LogShipper,
+    /// The logs of current and removed tasks.
+    pub task_logs: TaskLogs,
     /// Problems for which the managers raise alerts.
     pub warnings: watch::Sender<NodeWarnings>,
     /// Secrets and configs, in memory.
@@ -167,6 +170,7 @@ impl Node {
             tokio::select! {
                 () = disk::watch(self, has_stuck_log) => {}
                 () = disk::evict_images(&self.images) => {}
+                () = self.task_logs.enforce_limits() => {}
                 () = network_paths::monitor(self) => {}
                 () = self.peer_addresses.run() => {}
             }
@@ -196,7 +200,7 @@ impl Node {
     }
 
     /// Returns the directory of a task's writable copies of project files. It is kept as long as
-    /// the task's log, so that an operator can recover what the task wrote.
+    /// the task is listed, so that an operator can recover what the task wrote.
     pub(crate) fn copies_dir(&self, task: &str) -> PathBuf {
         self.data_dir.join("copies").join(task)
     }

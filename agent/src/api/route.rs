@@ -58,7 +58,9 @@ impl Router {
         }
         match method.route {
             Route::Local | Route::Node => Ok(self.nodes.serve_local(request).await),
-            Route::Container(field) => self.nodes.serve(&self.fan_out, method.name, field, request).await,
+            Route::Container(field) => {
+                self.nodes.serve(&self.fan_out, method.name, field, request).await
+            }
             Route::FanOut => self.fan_out.serve(method.name, request).await,
             Route::Manager | Route::Leader => Ok(self.control.serve(request).await),
         }

@@ -21,7 +21,8 @@ pub(crate) struct LogArgs {
     /// Follow log output
     #[arg(short, long)]
     follow: bool,
-    /// Number of lines to show from the end of each task's log, or "all"
+    /// Number of lines to show from the end of each task's log, or "all"; a service's removed tasks
+    /// count as one task per node
     #[arg(short = 'n', long, default_value = "all", value_parser = tail, allow_hyphen_values = true)]
     tail: i64,
     /// Show timestamps

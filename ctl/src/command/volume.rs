@@ -158,7 +158,7 @@ impl Prune {
         let labels = filters.labels().into_iter().map(filter("label"));
         let others = filters.without_labels().into_iter().map(filter("label!"));
         let filter = labels.chain(others).collect();
-Self { all: false, force: false, filter, node: None, all_nodes: false }
+        Self { all: false, force: false, filter, node: None, all_nodes: false }
     }
 }
 
@@ -194,7 +194,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::Prune(args) => match &args.node {
             Some(node) => prune(&mut client.for_node(node), &args).await,
-            None => for_each_node(client, args.all_nodes, async |node| prune(node, &args).await).await,
+            None => {
+                for_each_node(client, args.all_nodes, async |node| prune(node, &args).await).await
+            }
         },
         Command::Move(args) => relocate::run(client, args).await,
         Command::Export(args) => archive::export(client, args).await,

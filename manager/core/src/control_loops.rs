@@ -176,6 +176,9 @@ impl Control {
                         Event::Put { old: Some(Object::Node(old)), .. } => Some(old),
                         _ => None,
                     };
+                    if old.is_some_and(|old| old.differs_only_in_logs(node)) {
+                        continue;
+                    }
                     // A port conflict that begins or ends decides the outcome of an update.
                     let both = old.into_iter().chain([node]);
                     let conflicts = both.flat_map(|node| &node.status.port_conflicts);

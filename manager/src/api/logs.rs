@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Event, Object, Store, Task};
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{LogEntry, LogOptions, LogsRequest, TaskState};
-use shoal_proto::{NodeId, ServiceId, StackId, TaskId};
+use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, LogsRequest, TaskState};
+use shoal_proto::{Feature, NodeId, ServiceId, StackId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_stream::Stream;
@@ -57,6 +57,15 @@ impl Selection {
         }
     }
 
+    /// Returns the IDs of the services whose removed tasks are selected.
+    fn service_ids(&self, store: &Store) -> BTreeSet<String> {
+        match self {
+            Self::Stack(id) => store.stack_services(*id).map(|one| one.id.to_string()).collect(),
+            Self::Service(id) => BTreeSet::from([id.to_string()]),
+            Self::Task(_) => BTreeSet::new(),
+        }
+    }
+
     /// Returns all selected tasks.
     fn all(&self, store: &Store) -> Vec<Arc<Task>> {
         match self {
@@ -88,8 +97,8 @@ impl Selection {
 
 type Entries = Pin<Box<dyn Stream<Item = Result<LogEntry, Status>> + Send>>;
 
-/// Streams the selected logs. When following, new tasks are read from the start, and a reconnected
-/// node resumes where it left off.
+/// Streams the selected logs, with the stored lines in time order. When following, new tasks are
+/// read from the start, and a reconnected node resumes where it left off.
 pub(super) fn stream(
     raft: Raft,
     broker: Arc<LogBroker>,
@@ -100,7 +109,7 @@ pub(super) fn stream(
         let (store, mut commits) = raft.commits();
         let mut subscription = broker.subscribe();
         let mut arrivals = broker.connections();
-        let mut reader = LogReader::new(options);
+        let mut reader = LogReader::new(&store, &selection, options);
         for error in reader.request_logs(&store, selection.all(&store), &mut subscription) {
             yield error;
         }
@@ -184,20 +193,50 @@ struct LogReader {
     tasks: BTreeMap<TaskId, LogCursor>,
     /// Unreachable nodes, with the time to notify the client. `None` once it has been notified.
     unreachable: BTreeMap<NodeId, Option<Instant>>,
+    removed: BTreeMap<NodeId, RemovedTasks>,
+    /// Whether no requests have been sent yet. Only the first requests are merged by time.
+    is_first_round: bool,
+}
+
+/// The logs that one node has retained, which are read as a single log.
+struct RemovedTasks {
+    service_ids: Vec<String>,
+    /// The node's tasks that have their own cursor.
+    excluded: BTreeSet<TaskId>,
+    cursor: LogCursor,
 }
 
 impl LogReader {
-    fn new(options: LogOptions) -> Self {
-        Self { options, tasks: BTreeMap::new(), unreachable: BTreeMap::new() }
+    fn new(store: &Store, selection: &Selection, options: LogOptions) -> Self {
+        let services = selection.service_ids(store);
+        let has_history = !services.is_empty() && options.tail != Some(0);
+        let removed = store.nodes().filter(|_| has_history).filter_map(|node| {
+            let own = node.status.log_service_ids.iter().filter(|id| services.contains(*id));
+            let removed = RemovedTasks {
+                service_ids: own.cloned().collect(),
+                excluded: BTreeSet::new(),
+                cursor: LogCursor::new(LogOptions { follow: false, ..options }),
+            };
+            (!removed.service_ids.is_empty()).then_some((node.id, removed))
+        });
+        let (tasks, unreachable) = Default::default();
+        Self { options, tasks, unreachable, removed: removed.collect(), is_first_round: true }
     }
 
     fn take(&mut self, request_id: &str, entry: &LogEntry) -> LinePosition {
         let task = entry.task_id.parse::<TaskId>().ok().and_then(|id| self.tasks.get_mut(&id));
-        task.map_or(LinePosition::Duplicate, |task| task.advance(request_id, entry.time))
+        let cursor = task.or_else(|| {
+            let node = entry.node_id.parse::<NodeId>().ok()?;
+            Some(&mut self.removed.get_mut(&node)?.cursor)
+        });
+        cursor.map_or(LinePosition::Duplicate, |cursor| cursor.advance(request_id, entry.time))
     }
 
     fn mark_disconnected(&mut self, request_id: &str, node: NodeId) {
         self.tasks.values_mut().for_each(|task| task.mark_lost(request_id));
+        if let Some(removed) = self.removed.get_mut(&node) {
+            removed.cursor.mark_lost(request_id);
+        }
         self.unreachable
             .entry(node)
             .or_insert_with(|| Some(Instant::now() + RECONNECT_GRACE_PERIOD));
@@ -216,43 +255,71 @@ impl LogReader {
         tasks: Vec<Arc<Task>>,
         subscription: &mut Subscription<'_>,
     ) -> Vec<LogEntry> {
-        let mut by_node: BTreeMap<NodeId, Vec<(LogOptions, BTreeSet<TaskId>)>> = BTreeMap::new();
+        // Tasks of one node that need the same options share a request.
+        let mut by_node: BTreeMap<NodeId, Vec<(LogOptions, Vec<TaskId>)>> = BTreeMap::new();
         for task in tasks.iter().filter(|task| task.state() >= TaskState::Starting) {
             let Some(node) = task.node else { continue };
             let options = self.options;
             let progress = self.tasks.entry(task.id).or_insert_with(|| LogCursor::new(options));
             let Some(missing) = progress.next_request() else { continue };
+            if let Some(removed) = self.removed.get_mut(&node) {
+                removed.excluded.insert(task.id);
+            }
             let requests = by_node.entry(node).or_default();
             match requests.iter_mut().find(|(options, _)| *options == missing) {
-                Some((_, tasks)) => drop(tasks.insert(task.id)),
-                None => requests.push((missing, BTreeSet::from([task.id]))),
+                Some((_, tasks)) => tasks.push(task.id),
+                None => requests.push((missing, vec![task.id])),
             }
+        }
+        for (node, _) in self.removed.iter().filter(|(_, one)| one.cursor.next_request().is_some())
+        {
+            by_node.entry(*node).or_default();
         }
         for (node, requests) in by_node {
-            match requests.into_iter().all(|one| self.send_request(node, one, subscription)) {
-                true => drop(self.unreachable.remove(&node)),
-                false => drop(self.unreachable.entry(node).or_insert_with(|| Some(Instant::now()))),
+            // An older node does not mark the end of the stored lines in a followed log.
+            let protocol = store.node(node).map_or(0, |node| node.description.protocol);
+            let is_merged = self.is_first_round
+                && (!self.options.follow || Feature::LogRetention.is_in(protocol));
+            let send = |request| subscription.request(node, request, is_merged);
+            match self.send_requests(node, requests, send) {
+                Some(()) => drop(self.unreachable.remove(&node)),
+                None => drop(self.unreachable.entry(node).or_insert_with(|| Some(Instant::now()))),
             }
         }
+        self.is_first_round = false;
         self.due_notices(store)
     }
 
-    /// Sends one log request. Returns `false` if the node is not connected.
-    fn send_request(
+    /// Requests the logs of a node's current and removed tasks. Returns `None` if `send` fails.
+    fn send_requests(
         &mut self,
         node: NodeId,
-        (options, tasks): (LogOptions, BTreeSet<TaskId>),
-        subscription: &mut Subscription<'_>,
-    ) -> bool {
-        let ids = tasks.iter().map(ToString::to_string).collect();
-        let Some(request_id) = subscription.request(node, &ids, options) else { return false };
+        requests: Vec<(LogOptions, Vec<TaskId>)>,
+        mut send: impl FnMut(LogSubscription) -> Option<String>,
+    ) -> Option<()> {
         let now = timestamp(SystemTime::now());
-        for task in tasks {
-            if let Some(progress) = self.tasks.get_mut(&task) {
-                progress.mark_requested(request_id.clone(), now);
+        for (options, tasks) in requests {
+            let task_ids = tasks.iter().map(ToString::to_string).collect();
+            let options = Some(options);
+            let request_id = send(LogSubscription { task_ids, options, ..Default::default() })?;
+            for task in tasks {
+                if let Some(progress) = self.tasks.get_mut(&task) {
+                    progress.mark_requested(request_id.clone(), now);
+                }
             }
         }
-        true
+        if let Some(removed) = self.removed.get_mut(&node)
+            && let Some(options) = removed.cursor.next_request()
+        {
+            let request_id = send(LogSubscription {
+                service_ids: removed.service_ids.clone(),
+                excluded_task_ids: removed.excluded.iter().map(ToString::to_string).collect(),
+                options: Some(options),
+                ..Default::default()
+            })?;
+            removed.cursor.mark_requested(request_id, now);
+        }
+        Some(())
     }
 
     /// Returns a one-time notice for each node that has been unreachable for too long.

@@ -28,6 +28,8 @@ type Outbound = Result<ManagerMessage, Status>;
 const BACKLOG: usize = 1;
 /// Maximum number of log subscriptions queued for a node that is not reading.
 const MAX_QUEUED_SUBSCRIPTIONS: usize = 256;
+/// Maximum number of a node's services that each heartbeat checks for logs to discard.
+const MAX_LOG_SERVICES: usize = 1024;
 /// Rate limit cost of any inbound message, which allows 5,000 per second.
 const MESSAGE_COST: Duration = Duration::from_micros(200);
 /// Pause in reading from an agent that exceeds its rate limit.
@@ -76,6 +78,7 @@ async fn receive(
 ) {
     let mut check = tokio::time::interval(SESSION_CHECK_INTERVAL);
     let mut reading = Allowance::default();
+    let mut log_services = Vec::new();
     loop {
         let is_throttled = reading.available_at() > dispatcher.now();
         let message = tokio::select! {
@@ -109,8 +112,14 @@ async fn receive(
             }
             Some(agent_message::Message::Heartbeat(Heartbeat { number })) => {
                 heartbeat.send_replace(Some(number));
+                if !log_services.is_empty() {
+                    let store = dispatcher.shared.raft.store();
+                    dispatcher.shared.broker.discard_removed(&store, node, &log_services);
+                }
             }
             Some(agent_message::Message::Inventory(inventory)) => {
+                let ids = inventory.log_service_ids.iter().take(MAX_LOG_SERVICES);
+                log_services = ids.filter_map(|id| id.parse().ok()).collect();
                 dispatcher
                     .shared
                     .reports

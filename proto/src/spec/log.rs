@@ -2,6 +2,7 @@
 
 mod address;
 mod options;
+mod retention;
 mod tag;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ pub use address::{Address, Scheme};
 pub use options::{
     OptionAccess, loki_labels, no_effect_reason, option_access, syslog_facility, validate_option,
 };
+pub use retention::Retention;
 pub use tag::TagContext;
 
 use crate::ByteSize;
@@ -157,6 +159,8 @@ mod tests {
             ("", "max-size", "much", false),
             ("json-file", "max-file", "3", true),
             ("json-file", "max-file", "0", false),
+            ("", "retention-time", "30d", true),
+            ("", "retention-time", "30", false),
             ("journald", "tag", "web", true),
             ("syslog", "tag", "{{.Name}}/{{ .ID }}", true),
             ("syslog", "tag", "{{.Nmae}}", false),

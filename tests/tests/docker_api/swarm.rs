@@ -99,6 +99,11 @@ fn check_docker_stack(manager: &Agent, docker: &DockerCli) {
     update(docker, &deploy);
     assert_eq!(native_service(manager, "shop_web")["spec"], before["spec"]);
 
+    update(docker, "service scale -d shop_web=0");
+    until("the tasks are removed", || run(docker, "service ps -q shop_web"), String::is_empty);
+    let logs = run(docker, "service logs shop_web");
+    assert!(is_complete(&logs) && logs.contains("shop_web.2."), "{logs}");
+
     run(docker, "stack rm shop");
     await_stack_removal(manager, "shop");
     let volumes = || manager.must(&["volume", "ls"]);

@@ -1,6 +1,7 @@
 //! Task endpoints, and the logs of tasks and services.
 
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::Stream;
 use serde_json::Value;
@@ -12,7 +13,7 @@ use shoal_proto::v1::{
 };
 use tonic::{Status, Streaming};
 
-use super::{nodes, services};
+use super::{logged_tasks, nodes, services};
 use crate::Api;
 use crate::error::{ApiError, Result};
 use crate::logs::LogOptions;
@@ -100,7 +101,11 @@ pub(super) async fn inspect(
     State(mut api): State<Api>,
     Path(id): Path<String>,
 ) -> Result<Json<Value>> {
-    Ok(Json(inspect_json::task(&find(&mut api, &id).await?).to_json()))
+    let task = match find(&mut api, &id).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND => logged_tasks::find(&id).ok_or(error),
+        found => found,
+    };
+    Ok(Json(inspect_json::task(&task?).to_json()))
 }
 
 pub(super) async fn logs(
@@ -136,6 +141,7 @@ async fn stream_logs(
     let tty = spec.and_then(|spec| spec.container).is_some_and(|container| container.tty);
     let entries = errors_last(api.client.control.logs(request).await?.into_inner());
     Ok(options.respond(Framing::for_tty(tty), entries, move |entry: &LogEntry| {
+        logged_tasks::remember(&service_id, entry);
         format!(
             "com.docker.swarm.node.id={},com.docker.swarm.service.id={service_id},\
              com.docker.swarm.task.id={}",

@@ -61,8 +61,8 @@ impl LogSource {
         shoal_files::atomic::replace(&dir.join(FILE), |file| file.write_all(&json))
     }
 
-    pub(super) fn remove(dir: &Path) {
-        // The file exists only if the node's default driver changed since the container last ran.
+    pub(crate) fn remove(dir: &Path) {
+        // The file exists only if the log was shipped.
         let _ = fs::remove_file(dir.join(FILE));
     }
 }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::host::opaque_arc::Handle;
 use crate::log_shipper::LogShipper;
+use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
 
 /// Configuration for a [`Node`].
@@ -147,6 +148,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         default_ulimits: config.default_ulimits,
         log_driver: config.log_driver,
         log_shipper,
+        task_logs: TaskLogs::open(config.data_dir.join("logs")),
         warnings,
         payloads: config.payloads,
         docker_sockets: config.docker_sockets,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_proto::api::time::std_duration;
-use shoal_proto::spec::log::no_effect_reason;
+use shoal_proto::spec::log::{Retention, no_effect_reason};
 use shoal_proto::spec::signal;
 use shoal_proto::v1;
 use shoal_proto::v1::{
@@ -120,7 +120,8 @@ fn log_warnings(config: &v1::ContainerConfig) -> Vec<String> {
         return Vec::new();
     };
     let warning = |name: &String| {
-        let reason = no_effect_reason(&log.name, name)?;
+        let for_services = Retention::is_option(name).then_some("it applies only to services");
+        let reason = no_effect_reason(&log.name, name).or(for_services)?;
         Some(format!("log option {name} has no effect: {reason}"))
     };
     log.options.keys().filter_map(warning).collect()

@@ -6,14 +6,17 @@ use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use shoal_files::remove_tree;
+use shoal_proto::v1::TaskStatus;
+use shoal_proto::v1::assignment_change::Change;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 
 use crate::container::{image_mounts, remove_layer};
+use crate::log_shipper::LogSource;
 use crate::node::Node;
 use crate::span;
 
@@ -75,30 +78,43 @@ pub(super) async fn purge(node: &Node, task: &str) {
     node.reports.remove(task);
 }
 
-/// Deletes a container's log and, if `volumes` is set, the anonymous volumes that no other
+/// Releases a container's log and, if `volumes` is set, deletes the anonymous volumes that no other
 /// container uses.
 pub(crate) async fn purge_files(node: &Node, task: &str, volumes: bool) {
     node.health_results.remove(task);
     let copies = node.copies_dir(task);
     run_blocking(task, "project files", move || remove_dir(&copies)).await;
-    remove_log(node, task.to_owned());
+    release_log(node, task.to_owned());
     let (node, id) = (node.clone(), task.to_owned());
     run_blocking(task, "anonymous volumes", move || node.volumes.remove_user(&id, volumes)).await;
 }
 
-/// Deletes a log once it is shipped and active readers have had time to finish. If the agent stops
-/// first, the next start deletes it.
-fn remove_log(node: &Node, task: String) {
+/// Waits until a log is shipped, and then retains it or deletes it. If the agent stops first, the
+/// next start does so.
+fn release_log(node: &Node, task: String) {
+    let status = node.statuses.status(&task).unwrap_or_default();
+    let Some(shipped) = node.log_shipper.container_removed(&task) else {
+        return retain_or_remove_log(node, task, &status);
+    };
+    let node = node.clone();
+    shoal_spawn::task(async move {
+        shipped.await;
+        retain_or_remove_log(&node, task, &status);
+    });
+}
+
+/// Retains the log of a task. Any other log is deleted once active readers have had time to finish.
+fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
     let (dir, log) = (node.log_dir(&task), node.log_path(&task));
-    let shipped = node.log_shipper.container_removed(&task);
+    LogSource::remove(&dir);
+    if node.task_logs.retain(&task, status, SystemTime::now()) {
+        return;
+    }
     let remove = move || log_failure(&task, "log", remove_dir(&dir));
-    if shipped.is_none() && !is_log_read(&log) {
+    if !is_log_read(&log) {
         return remove();
     }
     shoal_spawn::task(async move {
-        if let Some(shipped) = shipped {
-            shipped.await;
-        }
         let until = Instant::now() + READERS_TIMEOUT;
         while is_log_read(&log) && Instant::now() < until {
             tokio::time::sleep(READERS_POLL_INTERVAL).await;
@@ -157,8 +173,17 @@ pub fn collect_garbage<'a>(
             purge(node, id).await;
         }
         // A leftover log does not show whether volume removal was requested, so keep the volumes.
-        for id in names_in(&node.data_dir.join("logs")).filter(|id| !known.contains(id)) {
+        let is_leftover = |id: &String| !known.contains(id) && !node.task_logs.is_retained(id);
+        for id in names_in(&node.data_dir.join("logs")).filter(is_leftover) {
             purge_files(node, &id, false).await;
+        }
+        // Logs from Shoal 0.1 have no record, and a power failure can destroy a record.
+        for change in &node.statuses.assignments().changes {
+            if let Some(Change::Task(task)) = &change.change
+                && node.log_dir(&task.id).exists()
+            {
+                node.task_logs.register(task, &node.log_driver, SystemTime::UNIX_EPOCH);
+            }
         }
     })
 }

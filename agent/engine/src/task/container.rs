@@ -266,6 +266,7 @@ pub(super) async fn start(
             false => Ok(()),
         }
     };
+    node.task_logs.register(task, &node.log_driver, std::time::SystemTime::now());
     let started = container::start(node, &wanted, snapshot, &interfaces, lease).await;
     if started.is_ok() {
         super::mount_changes::record_sources(node, &task.id, &spec).await;

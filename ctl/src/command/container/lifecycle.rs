@@ -6,15 +6,15 @@ use std::process::ExitCode;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::ProtoDuration;
+use shoal_proto::StatusExt;
 use shoal_proto::v1::containers_client::ContainersClient;
 use shoal_proto::v1::{
     ContainerRequest, ContainerRestartPolicy, KillContainerRequest, PruneContainersRequest,
     RemoveContainerRequest, RenameContainerRequest, StopContainerRequest, UpdateContainerRequest,
 };
+use shoal_rpc::client::LOCAL_CONTAINER_KIND;
 use shoal_rpc::client::Transport;
 use tokio::task::JoinHandle;
-use shoal_proto::StatusExt;
-use shoal_rpc::client::LOCAL_CONTAINER_KIND;
 use tonic::{Code, Status};
 
 use super::attach_stdio::Session;

@@ -90,7 +90,10 @@ pub(crate) async fn find(client: &mut Client, text: &str) -> Result<(Client, Vol
     };
     let mut node = client.for_node(&copy.node_id);
     let volume = node.volumes.inspect_volume(request).await?.into_inner();
-    Ok((node, Volume { node_id: copy.node_id.clone(), node_name: copy.node_name.clone(), ..volume }))
+    Ok((
+        node,
+        Volume { node_id: copy.node_id.clone(), node_name: copy.node_name.clone(), ..volume },
+    ))
 }
 
 pub(super) fn ambiguous(name: &str, copies: &[Volume]) -> Status {

@@ -99,7 +99,11 @@ async fn remove(client: &mut Client, text: &str, force: bool) -> anyhow::Result<
 }
 
 /// Returns the copy to remove for a name that this node does not have.
-async fn remote_copy(client: &mut Client, name: &str, force: bool) -> Result<Option<Volume>, Status> {
+async fn remote_copy(
+    client: &mut Client,
+    name: &str,
+    force: bool,
+) -> Result<Option<Volume>, Status> {
     let mut copies = locate::copies(client, name).await;
     if copies.is_empty() {
         return Ok(None);
@@ -132,14 +136,18 @@ async fn remove_record(
     let all = records::list(client).await.unwrap_or_default();
     let Some(record) = all.iter().find(|record| records::is_named(record, name)) else {
         let is_node = not_found.error_info().is_some_and(|info| info.kind == "node");
-let is_ignored = force && not_found.code() == Code::NotFound && !is_node;
+        let is_ignored = force && not_found.code() == Code::NotFound && !is_node;
         return if is_ignored { Ok(()) } else { Err(not_found.into()) };
     };
     let nodes = client.list(ListNodesRequest::default()).await?;
     let node = nodes.into_iter().find(|node| node.id == record.node_id);
     let copies = node.and_then(|node| node.description).unwrap_or_default().volumes;
     if !records::is_path(record) && copies.get(&record.name).is_some_and(|copy| !copy.removed) {
-        bail!("volume {0} is on node {1}; to delete it, use {0}@{1}", record.name, record.node_name);
+        bail!(
+            "volume {0} is on node {1}; to delete it, use {0}@{1}",
+            record.name,
+            record.node_name
+        );
     }
     output::note(format!(
         "This removes the cluster's record of {}. No files are deleted, but a service that mounts \

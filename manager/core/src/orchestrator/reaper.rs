@@ -1,4 +1,4 @@
-//! Prunes task history, keeping recent terminated tasks for `ps` and `logs`.
+//! Prunes task history, keeping recent terminated tasks for `ps`. Their logs outlive them.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use shoal_proto::Feature;
+use shoal_proto::spec::log::Retention;
 use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, HostPort, NodeLoad};
@@ -17,6 +19,7 @@ pub(super) enum Rejection {
     NotActive(&'static str),
     Unschedulable(NodeCondition),
     Encryption,
+    LogRetention,
     Platform,
     Cpu,
     Memory,
@@ -62,6 +65,9 @@ impl Rejection {
             }
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
+            Self::LogRetention => {
+                format!("{} an upgrade for the log retention options", verb("needs", "need"))
+            }
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
             Self::Pids => format!("{} pids", verb("lacks", "lack")),
@@ -129,6 +135,7 @@ pub(super) fn eligibility(
     handed_over: Option<&HandedOver>,
 ) -> Option<Rejection> {
     node(kind, load)
+        .or_else(|| log_retention(task, load))
         .or_else(|| colocation(kind, load))
         .or_else(|| volume(kind, load))
         .or_else(|| neighbors(kind, task, load, handed_over))
@@ -137,6 +144,7 @@ pub(super) fn eligibility(
 /// Applies the filters as if the task's volumes and providers were on the node.
 pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
     node(kind, load)
+        .or_else(|| log_retention(task, load))
         .or_else(|| neighbors(kind, task, load, None))
         .or_else(|| capacity(task, load, None))
 }
@@ -182,6 +190,14 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
 fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
     let is_missing = kind.needs_encryption && !crate::encryption::is_available_on(&load.node);
     is_missing.then_some(Rejection::Encryption)
+}
+
+/// Avoids older agents, which reject a task with a log option that they do not know.
+fn log_retention(task: &Task, load: &NodeLoad) -> Option<Rejection> {
+    let options = &task.spec.container.as_ref()?.log.as_ref()?.options;
+    let is_unknown = !Feature::LogRetention.is_in(load.node.description.protocol)
+        && options.keys().any(|name| Retention::is_option(name));
+    is_unknown.then_some(Rejection::LogRetention)
 }
 
 fn rules(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

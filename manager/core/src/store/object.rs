@@ -58,6 +58,16 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns whether `new` just lists the logs of other services, which concerns no control loop.
+    pub(crate) fn differs_only_in_logs(&self, new: &Self) -> bool {
+        if self.status.log_service_ids == new.status.log_service_ids {
+            return false;
+        }
+        let mut old = self.clone();
+        old.status.log_service_ids.clone_from(&new.status.log_service_ids);
+        old == *new
+    }
+
     /// Returns a shell-safe reference to the node for suggested commands. Nodes choose their own
     /// names, so a name with special characters is replaced by the ID.
     #[must_use]

@@ -2,7 +2,9 @@
 
 use tonic::codegen::http::Uri;
 
-use super::{Address, LogConfigError, TagContext, is_remote, max_file, max_size, name_pattern};
+use super::{
+    Address, LogConfigError, TagContext, is_remote, max_file, max_size, name_pattern, retention,
+};
 use crate::units::duration;
 
 /// Syslog facilities in the order of their codes (RFC 5424, section 6.2.1).
@@ -46,11 +48,11 @@ enum Value {
 fn value_type(name: &str) -> Option<Value> {
     Some(match name {
         "labels" | "env" | "loki-tenant-id" => Value::Text,
-        "max-size" | "cache-max-size" => Value::Size,
+        "max-size" | "cache-max-size" | retention::SIZE => Value::Size,
         "max-file" | "cache-max-file" => Value::FileCount,
         "compress" | "syslog-tls-skip-verify" | "loki-tls-insecure-skip-verify" => Value::Flag,
         "fluentd-sub-second-precision" | "fluentd-request-ack" => Value::Flag,
-        "loki-timeout" => Value::Duration,
+        "loki-timeout" | retention::TIME => Value::Duration,
         "labels-regex" | "env-regex" => Value::Pattern,
         "tag" => Value::Template,
         "syslog-facility" => Value::Facility,

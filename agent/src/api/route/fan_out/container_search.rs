@@ -10,7 +10,9 @@ use shoal_core::store::Store;
 use shoal_engine::StandaloneError;
 use shoal_manager::not_found;
 use shoal_proto::StatusExt;
-use shoal_proto::v1::{ContainerSummary, ErrorReason, ListContainersRequest, ListContainersResponse};
+use shoal_proto::v1::{
+    ContainerSummary, ErrorReason, ListContainersRequest, ListContainersResponse,
+};
 use shoal_rpc::client::{LOCAL_CONTAINER_KIND, NO_SEARCH_KEY, TARGET_NODE_KEY};
 use tonic::Status;
 
@@ -75,7 +77,8 @@ impl Call {
         if found.len() <= 1 && found.iter().all(|(_, id)| !needs_node || is_id(id)) {
             return Ok(found.pop());
         }
-        let mut names: Vec<_> = found.iter().map(|(node, _)| format!("{name}@{}", node.name)).collect();
+        let mut names: Vec<_> =
+            found.iter().map(|(node, _)| format!("{name}@{}", node.name)).collect();
         names.sort();
         let names = names.join(" or ");
         Err(Status::not_found(format!(

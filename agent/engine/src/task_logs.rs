@@ -1,0 +1,188 @@
+//! Indexes the logs of service tasks, and retains them after their tasks are removed.
+//!
+//! A log never moves, so readers are unaffected when its task is removed. A record in the log's
+//! directory names its service. Only the logs of removed tasks are evicted. See decision 0086.
+
+mod budget;
+mod eviction;
+mod files;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use shoal_proto::api::time::system_time;
+use shoal_proto::spec::log::Retention;
+use shoal_proto::v1::{LogDriver, Task, TaskState, TaskStatus};
+use tokio::sync::{Notify, watch};
+
+/// A task that has run for this long does not count as a repetition of the previous failure.
+const STABLE_RUN_TIME: Duration = Duration::from_secs(60);
+
+/// The record of one task's log.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TaskLog {
+    service_id: String,
+    /// Full name of the task's service.
+    pub service_name: String,
+    /// The task's slot.
+    pub slot: u64,
+    spec_version: u64,
+    /// A time before the first line.
+    pub started_at: SystemTime,
+    /// When the task was removed, which is after the last line.
+    pub removed_at: Option<SystemTime>,
+    /// Whether the task was the first of a series that exited in the same way.
+    is_first_exit: bool,
+    retention_time: Duration,
+    retention_size: u64,
+    /// Size of a removed task's log files.
+    #[serde(skip)]
+    bytes: u64,
+}
+
+/// How a slot's most recently removed task ended.
+struct Exit {
+    started_at: SystemTime,
+    outcome: (u64, TaskState, Option<i32>),
+}
+
+#[derive(Default)]
+struct State {
+    /// Records by task ID.
+    logs: BTreeMap<String, TaskLog>,
+    /// The last exits by service ID and slot.
+    exits: BTreeMap<(String, u64), Exit>,
+}
+
+/// The logs of this node's current and removed tasks. Clones share their state.
+#[derive(Clone)]
+pub struct TaskLogs {
+    /// The parent of the log directories.
+    root: PathBuf,
+    state: Arc<Mutex<State>>,
+    services: watch::Sender<BTreeSet<String>>,
+    /// Signals that logs may have to be evicted.
+    changed: Arc<Notify>,
+}
+
+impl TaskLogs {
+    /// Reads the records under `root`.
+    pub(crate) fn open(root: PathBuf) -> Self {
+        let dirs = fs::read_dir(&root).into_iter().flatten().flatten();
+        let logs: BTreeMap<_, _> = dirs
+            .filter_map(|dir| {
+                Some((dir.file_name().into_string().ok()?, files::load(&dir.path())?))
+            })
+            .collect();
+        let changed = Arc::new(Notify::new());
+        if !logs.is_empty() {
+            changed.notify_one();
+        }
+        let services =
+            watch::Sender::new(logs.values().map(|log| log.service_id.clone()).collect());
+        let state = Arc::new(Mutex::new(State { logs, ..State::default() }));
+        Self { root, state, services, changed }
+    }
+
+    /// Subscribes to the IDs of the services that have logs on this node.
+    pub fn services(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.services.subscribe()
+    }
+
+    /// Returns the record of a task's log.
+    pub fn get(&self, task: &str) -> Option<TaskLog> {
+        self.state.lock().logs.get(task).cloned()
+    }
+
+    /// Returns the task IDs and records of a service's logs.
+    pub fn of_service(&self, service_id: &str) -> Vec<(String, TaskLog)> {
+        let state = self.state.lock();
+        let own = state.logs.iter().filter(|(_, log)| log.service_id == service_id);
+        own.map(|(task, log)| (task.clone(), log.clone())).collect()
+    }
+
+    /// Returns whether the task was removed and its log is kept.
+    pub fn is_retained(&self, task: &str) -> bool {
+        self.state.lock().logs.get(task).is_some_and(|log| log.removed_at.is_some())
+    }
+
+    /// Expires the logs of services that no longer exist.
+    pub fn discard(&self, service_ids: &[String]) {
+        let mut state = self.state.lock();
+        let logs = state.logs.values_mut().filter(|log| service_ids.contains(&log.service_id));
+        logs.for_each(|log| log.retention_time = Duration::ZERO);
+        self.changed.notify_one();
+    }
+
+    /// Records the log of `task`, unless it has a record. `default` is the node's log driver.
+    pub(crate) fn register(&self, task: &Task, default: &LogDriver, started_at: SystemTime) {
+        if self.get(&task.id).is_some() {
+            return;
+        }
+        let own = task.spec.as_ref().and_then(|spec| spec.container.as_ref()?.log.as_ref());
+        let mut options = default.options.clone();
+        options.extend(own.map(|driver| driver.options.clone()).unwrap_or_default());
+        let retention = Retention::from_options(&options);
+        let log = TaskLog {
+            service_id: task.service_id.clone(),
+            service_name: task.service_name.clone(),
+            slot: task.slot,
+            spec_version: task.spec_version,
+            started_at,
+            removed_at: None,
+            is_first_exit: false,
+            retention_time: retention.time,
+            retention_size: retention.size,
+            bytes: 0,
+        };
+        files::save(&self.root.join(&task.id), &log);
+        let mut state = self.state.lock();
+        state.logs.insert(task.id.clone(), log);
+        if !self.services.send_if_modified(|services| services.insert(task.service_id.clone())) {
+            // The service's limits may have changed.
+            self.changed.notify_one();
+        }
+    }
+
+    /// Keeps the log of a removed task that ended with `status`. Returns `false` if the log is empty
+    /// or has no record, in which case the caller must delete it.
+    pub(crate) fn retain(&self, task: &str, status: &TaskStatus, now: SystemTime) -> bool {
+        let Some(mut log) = self.get(task) else { return false };
+        if log.removed_at.is_some() {
+            return true;
+        }
+        let dir = self.root.join(task);
+        log.is_first_exit = self.state.lock().record_exit(&log, status);
+        (log.removed_at, log.bytes) = (Some(now), files::size(&dir));
+        let is_kept = log.bytes > 0;
+        if is_kept {
+            files::save(&dir, &log);
+            self.state.lock().logs.insert(task.to_owned(), log);
+        } else {
+            self.state.lock().logs.remove(task);
+        }
+        self.changed.notify_one();
+        is_kept
+    }
+}
+
+impl State {
+    /// Returns whether the task exited by itself, without just repeating its predecessor's exit.
+    fn record_exit(&mut self, log: &TaskLog, status: &TaskStatus) -> bool {
+        let outcome = (log.spec_version, status.state(), status.exit_code);
+        let exit = Exit { started_at: log.started_at, outcome };
+        let previous = self.exits.insert((log.service_id.clone(), log.slot), exit);
+        let ended_at = status.since.as_ref().map_or(log.started_at, system_time);
+        let is_repeat = previous.is_some_and(|previous| {
+            previous.outcome == outcome && previous.started_at < log.started_at
+        }) && ended_at < log.started_at + STABLE_RUN_TIME;
+        matches!(status.state(), TaskState::Failed | TaskState::Complete) && !is_repeat
+    }
+}

@@ -1,0 +1,204 @@
+//! Reads the logs of several tasks in time order. A log is opened only when the merge reaches the
+//! start of its task, so thousands of consecutive tasks need few file descriptors.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::io;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use shoal_proto::api::time::timestamp;
+use shoal_proto::v1::{LogEntry, LogStream};
+use shoal_runtime::{LogQuery, LogReader};
+
+/// Approximate memory in bytes for the entries of one round.
+const ROUND_BYTES: usize = 512 << 10;
+
+/// The part of one task's log that is to be read.
+pub(super) struct Source {
+    pub(super) task: String,
+    pub(super) service: String,
+    pub(super) slot: u64,
+    pub(super) path: PathBuf,
+    pub(super) query: LogQuery,
+    /// A time before the first line.
+    pub(super) start: SystemTime,
+    /// A time after the last stored line.
+    pub(super) end: SystemTime,
+}
+
+impl Source {
+    fn open(&self) -> io::Result<LogReader> {
+        LogReader::open(&self.path, self.query.clone())
+    }
+
+    fn entry(&self, time: SystemTime) -> LogEntry {
+        LogEntry {
+            task_id: self.task.clone(),
+            service_name: self.service.clone(),
+            slot: self.slot,
+            time: Some(timestamp(time)),
+            ..LogEntry::default()
+        }
+    }
+}
+
+/// Narrows `sources` to the last `lines` lines of all of them together.
+pub(super) fn share_tail(sources: &mut Vec<Source>, lines: usize) {
+    sources.sort_by_key(|source| Reverse(source.end));
+    let mut newest = BinaryHeap::new();
+    let mut counts = vec![0; sources.len()];
+    for (index, source) in sources.iter().enumerate() {
+        if newest.len() == lines
+            && newest.peek().is_none_or(|Reverse((time, _))| source.end < *time)
+        {
+            break;
+        }
+        let Ok(mut reader) = source.open() else {
+            // The merge reports the error.
+            counts[index] = lines;
+            continue;
+        };
+        while let Ok(Some(entry)) = reader.next_ready() {
+            newest.push(Reverse((entry.time, index)));
+            if newest.len() > lines {
+                newest.pop();
+            }
+        }
+    }
+    newest.into_iter().for_each(|Reverse((_, index))| counts[index] += 1);
+    sources.iter_mut().zip(counts).for_each(|(source, count)| source.query.tail = Some(count));
+    sources.retain(|source| source.query.tail != Some(0));
+}
+
+/// A k-way merge of logs.
+pub(super) struct MergedLogs {
+    sources: Vec<Source>,
+    /// The open logs by index in `sources`.
+    readers: BTreeMap<usize, LogReader>,
+    /// Each log's next entry by time and index, or `None` if the log is to be read at that time.
+    heads: BTreeMap<(SystemTime, usize), Option<LogEntry>>,
+    /// Followed logs that have no unread lines.
+    idle: Vec<usize>,
+}
+
+impl MergedLogs {
+    pub(super) fn new(sources: Vec<Source>) -> Self {
+        let heads = sources.iter().enumerate().map(|(index, one)| ((one.start, index), None));
+        Self { heads: heads.collect(), sources, readers: BTreeMap::new(), idle: Vec::new() }
+    }
+
+    /// Returns the time from which lines were left unread by the last round, if any were.
+    pub(super) fn backlog(&self) -> Option<SystemTime> {
+        self.heads.keys().next().map(|(time, _)| *time)
+    }
+
+    /// Returns whether all logs are closed.
+    pub(super) fn is_finished(&self) -> bool {
+        self.heads.is_empty() && self.idle.is_empty()
+    }
+
+    /// Reads the next entries. `is_removed` reports whether a task will write no more lines.
+    pub(super) fn read_round(&mut self, is_removed: impl Fn(&str) -> bool) -> Vec<LogEntry> {
+        for index in std::mem::take(&mut self.idle) {
+            let is_deleted = self.readers.get(&index).is_some_and(LogReader::was_removed_early);
+            let source = &mut self.sources[index];
+            // Close the log once it is drained, so that deleting it frees its disk space.
+            source.query.until_now = is_deleted || is_removed(&source.task);
+            self.advance(index);
+        }
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while bytes < ROUND_BYTES
+            && let Some(((_, index), entry)) = self.heads.pop_first()
+        {
+            if entry.as_ref().is_none_or(|entry| entry.error.is_empty()) {
+                self.advance(index);
+            }
+            bytes += size_of::<LogEntry>() + entry.as_ref().map_or(0, |entry| entry.line.len());
+            entries.extend(entry);
+        }
+        entries
+    }
+
+    /// Queues the next entry of a log. An error becomes its last entry.
+    fn advance(&mut self, index: usize) {
+        let source = &self.sources[index];
+        let reader = self.readers.remove(&index).map_or_else(|| source.open(), Ok);
+        match reader.and_then(|mut reader| Ok((reader.next_ready()?, reader))) {
+            Ok((Some(line), reader)) => {
+                let stream = if line.stderr { LogStream::Stderr } else { LogStream::Stdout };
+                let entry = LogEntry {
+                    stream: stream.into(),
+                    line: line.line,
+                    partial: line.unfinished,
+                    ..source.entry(line.time)
+                };
+                self.heads.insert((line.time, index), Some(entry));
+                self.readers.insert(index, reader);
+            }
+            Ok((None, _)) if source.query.until_now => {}
+            Ok((None, reader)) => {
+                self.idle.push(index);
+                self.readers.insert(index, reader);
+            }
+            Err(error) => {
+                tracing::warn!(task.id = source.task, %error, "cannot read the log");
+                let (service, slot, now) = (&source.service, source.slot, SystemTime::now());
+                let error = format!("{service}.{slot}: its log cannot be read: {error}");
+                self.heads.insert((now, index), Some(LogEntry { error, ..source.entry(now) }));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Writes a log with one line at each of `seconds`.
+    fn source(dir: &Path, seconds: &[u64]) -> Source {
+        let line = |second| {
+            let time = format!("1970-01-01T00:00:{second:02}.000000000Z");
+            format!("{{\"log\":\"x\\n\",\"stream\":\"stdout\",\"time\":\"{time}\"}}\n")
+        };
+        let task = seconds[0].to_string();
+        let path = dir.join(&task);
+        std::fs::write(&path, seconds.iter().map(line).collect::<String>()).unwrap();
+        let [start, end] = [seconds[0], seconds[seconds.len() - 1]]
+            .map(|second| SystemTime::UNIX_EPOCH + Duration::from_secs(second));
+        let query = LogQuery { until_now: true, ..LogQuery::default() };
+        Source { task, service: "web".to_owned(), slot: 2, path, query, start, end }
+    }
+
+    fn read(sources: Vec<Source>) -> Vec<i64> {
+        let entries = MergedLogs::new(sources).read_round(|_| false);
+        entries.iter().map(|entry| entry.time.unwrap().seconds).collect()
+    }
+
+    #[test]
+    fn merges_by_time_and_shares_a_tail() {
+        let dir = tempfile::tempdir().unwrap();
+        let sources = || Vec::from([[4, 6], [1, 2], [3, 5]].map(|log| source(dir.path(), &log)));
+        assert_eq!(read(sources()), [1, 2, 3, 4, 5, 6]);
+        let mut last = sources();
+        share_tail(&mut last, 3);
+        assert_eq!(read(last), [4, 5, 6]);
+    }
+
+    #[test]
+    fn reports_unreadable_log_once() {
+        // A directory can be opened but not read.
+        let dir = tempfile::tempdir().unwrap();
+        let source = Source { path: dir.path().to_owned(), ..source(dir.path(), &[1]) };
+        let mut logs = MergedLogs::new(vec![source]);
+        let entries = logs.read_round(|_| false);
+        assert!(
+            entries.len() == 1 && entries[0].error.starts_with("web.2: its log"),
+            "{entries:?}"
+        );
+        assert!(logs.is_finished());
+    }
+}
