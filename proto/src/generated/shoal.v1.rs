@@ -8294,6 +8294,9 @@ pub struct NodeStatus {
     /// their source. Empty if the agent is too old to report them.
     #[prost(string, repeated, tag = "11")]
     pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of the services whose current or removed tasks have logs on this node.
+    #[prost(string, repeated, tag = "16")]
+    pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -13060,7 +13063,8 @@ impl ::prost::Name for WatchHistoryRequest {
 pub struct LogOptions {
     #[prost(bool, tag = "1")]
     pub follow: bool,
-    /// Number of lines from the end of each task's log. All lines if unset.
+    /// Number of lines from the end of each task's log. All lines if unset. The removed tasks of a
+    /// service count as one task per node.
     #[prost(uint64, optional, tag = "2")]
     pub tail: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "3")]
@@ -23970,6 +23974,9 @@ pub struct Inventory {
     /// See NodeStatus.
     #[prost(string, repeated, tag = "7")]
     pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// See NodeStatus.
+    #[prost(string, repeated, tag = "12")]
+    pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Inventory {
     const NAME: &'static str = "Inventory";
@@ -24071,7 +24078,7 @@ impl ::prost::Name for AssignmentsAck {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ManagerMessage {
-    #[prost(oneof = "manager_message::Message", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "manager_message::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub message: ::core::option::Option<manager_message::Message>,
 }
 /// Nested message and enum types in `ManagerMessage`.
@@ -24092,6 +24099,8 @@ pub mod manager_message {
         Membership(super::NodeMembership),
         #[prost(message, tag = "6")]
         HeartbeatAck(super::HeartbeatAck),
+        #[prost(message, tag = "7")]
+        DiscardLogs(super::DiscardLogs),
     }
 }
 impl ::prost::Name for ManagerMessage {
@@ -24102,6 +24111,22 @@ impl ::prost::Name for ManagerMessage {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ManagerMessage".into()
+    }
+}
+/// Makes a node delete the logs of services that no longer exist.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiscardLogs {
+    #[prost(string, repeated, tag = "1")]
+    pub service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for DiscardLogs {
+    const NAME: &'static str = "DiscardLogs";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DiscardLogs".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DiscardLogs".into()
     }
 }
 /// A node's role and the cluster information that it needs as a member.
@@ -24638,6 +24663,12 @@ pub struct LogSubscription {
     /// Cancels the subscription because the subscriber disconnected.
     #[prost(bool, tag = "4")]
     pub close: bool,
+    /// Services whose logs to read, for the tasks that the managers have removed.
+    #[prost(string, repeated, tag = "5")]
+    pub service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Tasks of those services to skip, because another subscription reads them.
+    #[prost(string, repeated, tag = "6")]
+    pub excluded_task_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for LogSubscription {
     const NAME: &'static str = "LogSubscription";
@@ -24658,6 +24689,9 @@ pub struct PublishLogsRequest {
     /// Error that ended the stream early. Only set in the last message.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
+    /// Whether all lines that were written before the subscription have now been sent, in time order.
+    #[prost(bool, tag = "4")]
+    pub caught_up: bool,
 }
 impl ::prost::Name for PublishLogsRequest {
     const NAME: &'static str = "PublishLogsRequest";
