@@ -23,6 +23,7 @@ if wants tests iptables; then
     background examples/images/pack.sh target/test-images
     background pip_install python-grpc examples/python-client/requirements.txt grpcio-reflection==1.86.0
     background pip_install python-docker tests/tests/docker_api/python/requirements.txt
+    background pip_install python-smtp tests/tests/monitoring/smtp/requirements.txt
     need openssl openssl zstd zstd strace strace faketime faketime mkfs.btrfs btrfs-progs restic restic \
         pebble pebble tcpdump tcpdump /usr/share/doc/wireguard-go wireguard-go
     # Most hosts have these already, but a minimal system does not.

@@ -1,5 +1,6 @@
 //! Defines the top-level command line and dispatches to subcommands.
 
+mod archive;
 mod build;
 mod cluster;
 mod config;
@@ -113,6 +114,8 @@ enum Command {
     Status(status::Status),
     /// Print the environment variables that point Docker clients at Shoal
     DockerEnv(docker_env::DockerEnv),
+    /// List the alerts of the last seven days
+    Alerts(LazyArgs<archive::Alerts>),
     /// Manage where alerts are sent
     #[command(subcommand)]
     Notify(LazyArgs<notify::Command>),
@@ -319,6 +322,7 @@ async fn dispatch(
         | Command::Manual(_) => Ok(ExitCode::SUCCESS),
         Command::Info(args) => info::info(client, &args).await,
         Command::Status(args) => status::run(client, &args).await,
+        Command::Alerts(args) => archive::alerts(client, *args.0).await,
         Command::Notify(command) => notify::run(client, *command.0).await,
         Command::Cluster(command) => cluster::run(client, *command.0).await,
         Command::Node(command) => node::run(client, *command.0).await,

@@ -1,6 +1,8 @@
 //! Evaluates alerts on the leader and delivers them. The rules are in [`shoal_core::alert`].
 
+pub(crate) mod archive;
 pub(crate) mod delivery;
+pub(crate) mod email;
 mod message;
 pub(crate) mod quorum;
 pub(crate) mod webhook;
@@ -10,9 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_core::alert::Evaluator;
-use shoal_core::store::{Change, Changes, Store};
+use shoal_core::alert::outbox::Batch;
+use shoal_core::alert::sender::Sender;
+use shoal_core::store::{Change, Changes, Notifier, Store};
+use shoal_proto::v1::NotifierKind;
 
-use crate::loops::{Environment, Loop, Now, Step};
+use crate::loops::{Environment, Loop, NotifyError, Now, Step};
 use crate::raft::{Commit, ProposeError, Raft};
 
 /// Minimum pause between evaluations.
@@ -87,6 +92,19 @@ impl Loop for AlertLoop {
             _ => self.env.uptime() + MAX_PAUSE,
         };
         Vec::new()
+    }
+}
+
+/// Sends `batch` as one message. An empty batch is a test message or a heartbeat.
+pub(crate) async fn send(
+    raft: &Raft,
+    notifier: &Notifier,
+    batch: &Batch,
+) -> Result<(), NotifyError> {
+    let sender = Sender::from_store(&raft.store());
+    match notifier.kind {
+        NotifierKind::Email => Ok(email::send(&sender, notifier, batch).await?),
+        _ => Ok(webhook::send(&sender, notifier, batch).await?),
     }
 }
 

@@ -159,7 +159,7 @@ impl Environment for ManagerEnvironment {
     }
 
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {
-        Ok(alerts::webhook::send(&self.raft, notifier, batch).await?)
+        alerts::send(&self.raft, notifier, batch).await
     }
 
     async fn obtain(&self, attempt: &Attempt) -> Result<IssuedCertificate, Failure> {

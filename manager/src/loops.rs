@@ -44,6 +44,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         run("membership", Box::new(membership::MembershipLoop::new(env))),
         run("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
+        run("archive", Box::<alerts::archive::PruneLoop>::default()),
         run("certificates", Box::new(certificates::CertificateLoop::new(env))),
         run("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
         run("encryption", Box::<encryption::EncryptionLoop>::default()),

@@ -23,6 +23,10 @@ pub enum Feature {
     StackRollouts,
     /// Nodes retain the logs of removed tasks, and report when they have sent all stored lines.
     LogRetention,
+    /// Notifiers have options and more kinds, and the cluster has a name and silences.
+    NotifierOptions,
+    /// Resolved alerts and the runs of jobs are stored.
+    Archive,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -49,6 +53,8 @@ impl Feature {
             | Self::RunStates
             | Self::StackRollouts
             | Self::LogRetention
+            | Self::NotifierOptions
+            | Self::Archive
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails

@@ -45,8 +45,8 @@ impl HttpReceiver {
     /// Returns the requests for `path`, oldest first.
     #[must_use]
     pub fn requests(&self, path: &str) -> Vec<HttpRequest> {
-        let (all, line) = (self.0.lock(), format!("POST {path} "));
-        all.iter().filter(|request| request.head.starts_with(&line)).cloned().collect()
+        let (all, line) = (self.0.lock(), format!(" {path} HTTP/"));
+        all.iter().filter(|request| request.head.contains(&line)).cloned().collect()
     }
 
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {

@@ -4,4 +4,5 @@ mod alerts;
 mod log_retention;
 mod log_shipping;
 mod metrics;
+mod notifications;
 mod stack_filter;

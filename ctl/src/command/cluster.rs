@@ -67,6 +67,12 @@ enum CloudMetadata {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Update {
+    /// Name of the cluster in notifications; "" selects the name of the oldest manager
+    #[arg(long)]
+    name: Option<String>,
+    /// Address of the dashboard, for links in notifications; "" removes the links
+    #[arg(long, value_name = "URL")]
+    dashboard_url: Option<String>,
     /// Require the unlock key to start a stopped manager
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     autolock: Option<bool>,
@@ -111,7 +117,7 @@ pub(crate) struct UnlockKey {
     quiet: bool,
 }
 
-fn time(text: &str) -> Result<ProtoDuration, duration::DurationError> {
+pub(super) fn time(text: &str) -> Result<ProtoDuration, duration::DurationError> {
     duration::parse(text).map(proto_duration)
 }
 
@@ -179,6 +185,8 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     }
     let encryption = encryption::mode(client).await?;
     let request = UpdateClusterRequest {
+        name: command.name.clone(),
+        dashboard_url: command.dashboard_url.clone(),
         encryption: None,
         autolock: command.autolock,
         node_down_after: command.node_down_after,
@@ -191,6 +199,11 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     let response = client.control.update_cluster(request).await?.into_inner();
     show(&response.spec.unwrap_or_default())?;
     output::line(format!("encryption: {encryption}"))?;
+    for (key, value) in [("name", command.name), ("dashboard-url", command.dashboard_url)] {
+        if let Some(value) = value {
+            output::line(format!("{key}: {value}"))?;
+        }
+    }
     match response.unlock_key.as_str() {
         "" => Ok(()),
         key => print_unlock_key(key),

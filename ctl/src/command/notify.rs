@@ -1,14 +1,18 @@
 //! `ctl notify`: manages the destinations of alerts.
 
+pub(super) mod silence;
+
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use shoal_docker::object;
+use shoal_proto::ProtoDuration;
 use shoal_proto::v1::alerts_client::AlertsClient;
 use shoal_proto::v1::{
-    CreateNotifierRequest, ListNotifiersRequest, Notifier, NotifierKind, RemoveNotifierRequest,
+    AlertSeverity, CreateNotifierRequest, GetClusterStatusRequest, ListNotifiersRequest, Notifier,
+    NotifierKind, NotifierOptions, RemoveNotifierRequest, RemoveSilenceRequest,
     TestNotifierRequest,
 };
 
@@ -22,17 +26,18 @@ const TABLE: Table<'static> = Table {
         ("Name", "NAME"),
         ("Type", "TYPE"),
         ("Endpoint", "ENDPOINT"),
+        ("Sends", "SENDS"),
         ("Output", "OUTPUT"),
         ("Pending", "PENDING"),
         ("LastSent", "LAST SENT"),
         ("Error", "ERROR"),
     ],
-    shown: &["Name", "Type", "Endpoint", "Output", "Pending", "LastSent", "Error"],
+    shown: &["Name", "Type", "Endpoint", "Sends", "Output", "Pending", "LastSent", "Error"],
 };
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Send alerts to a webhook, Slack or ntfy
+    /// Send alerts to email, Slack, ntfy or a webhook, or heartbeats to a monitor
     Add(Add),
     /// List notifiers and their delivery errors
     #[command(visible_alias = "list")]
@@ -42,21 +47,57 @@ pub(crate) enum Command {
     Rm(Names),
     /// Send a test message
     Test(Names),
+    /// Hold back new notifications for some time, and print the silence's ID
+    Silence(silence::Create),
+    /// List the silences in effect
+    Silences(ListArgs),
+    /// End silences early
+    Unsilence {
+        /// Silence IDs
+        #[arg(required = true, value_name = "SILENCE")]
+        ids: Vec<String>,
+    },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Add {
     /// Name of the notifier
     name: String,
-    /// URL to post to, or - to read it from stdin. It is stored like a secret
+    /// HTTP(S) URL, smtp[s]://USER:PASSWORD@HOST[:PORT] for email, or - to read it from stdin. It
+    /// is stored like a secret
     #[arg(default_value = "-")]
     url: String,
-    /// Message format [default: slack for hooks.slack.com, ntfy for ntfy.*, else webhook]
+    /// Message format [default: email for SMTP, slack for hooks.slack.com, ntfy for ntfy.*, else
+    /// webhook]
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<Kind>,
     /// Include errors that can quote the output of health checks, hooks and dump commands
     #[arg(long)]
     include_output: bool,
+    /// Only send messages about these stacks, and none about nodes
+    #[arg(long = "stack", value_name = "STACK", value_delimiter = ',')]
+    stacks: Vec<String>,
+    /// Only send alerts of at least this severity [default: warning]
+    #[arg(long)]
+    severity: Option<Severity>,
+    /// Also send the result of each stack deploy and rollback
+    #[arg(long)]
+    deploys: bool,
+    /// Recipient of email; repeat for several
+    #[arg(long, value_name = "ADDRESS")]
+    to: Vec<String>,
+    /// Sender of email [default: the URL's user if it is an address, else the first recipient]
+    #[arg(long, value_name = "ADDRESS")]
+    from: Option<String>,
+    /// Time between the requests of --type heartbeat [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = super::cluster::time)]
+    interval: Option<ProtoDuration>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Severity {
+    Warning,
+    Critical,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -64,6 +105,8 @@ enum Kind {
     Webhook,
     Slack,
     Ntfy,
+    Email,
+    Heartbeat,
 }
 
 #[derive(Debug, Args)]
@@ -79,6 +122,11 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
     match command {
         Command::Add(args) => {
             let created = alerts.create_notifier(args.into_request()?).await?.into_inner();
+            for stack in created.unknown_stacks {
+                output::warnings(&[format!(
+                    "stack {stack} does not exist yet; check its spelling"
+                )]);
+            }
             output::line(created.notifier.unwrap_or_default().name)?;
         }
         Command::Ls(args) => {
@@ -90,6 +138,21 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
             for name in args.names {
                 let request = RemoveNotifierRequest { name: name.clone() };
                 outcome.add(alerts.remove_notifier(request).await, |_| name)?;
+            }
+        }
+        Command::Silence(args) => {
+            let created = alerts.create_silence(args.into_request()).await?.into_inner();
+            output::line(created.silence.unwrap_or_default().id)?;
+        }
+        Command::Silences(args) => {
+            let status = alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner();
+            let rows: Vec<Row> = status.silences.iter().map(silence::row).collect();
+            args.print(silence::TABLE, &rows, &status.silences)?;
+        }
+        Command::Unsilence { ids } => {
+            for id in ids {
+                let request = RemoveSilenceRequest { id: id.clone() };
+                outcome.add(alerts.remove_silence(request).await, |_| id)?;
             }
         }
         Command::Test(args) => {
@@ -117,14 +180,47 @@ impl Add {
             Some(Kind::Webhook) => NotifierKind::Webhook,
             Some(Kind::Slack) => NotifierKind::Slack,
             Some(Kind::Ntfy) => NotifierKind::Ntfy,
+            Some(Kind::Email) => NotifierKind::Email,
+            Some(Kind::Heartbeat) => NotifierKind::Heartbeat,
+        };
+        let min_severity = match self.severity {
+            None => AlertSeverity::Unspecified,
+            Some(Severity::Warning) => AlertSeverity::Warning,
+            Some(Severity::Critical) => AlertSeverity::Critical,
+        };
+        let options = NotifierOptions {
+            stacks: self.stacks,
+            min_severity: min_severity.into(),
+            deploys: self.deploys,
+            email_from: self.from.unwrap_or_default(),
+            email_to: self.to,
+            heartbeat_interval: self.interval,
         };
         Ok(CreateNotifierRequest {
             name: self.name,
             kind: kind.into(),
             url: url.trim().to_owned(),
             include_output: self.include_output,
+            // Agents of Shoal 0.1 refuse a request that has the field.
+            options: (options != NotifierOptions::default()).then_some(options),
         })
     }
+}
+
+/// Describes what a notifier sends, such as "critical alerts of shop to ops@example.com".
+fn sends(options: &NotifierOptions) -> String {
+    if let Some(interval) = options.heartbeat_interval {
+        return format!("a request every {interval}");
+    }
+    let list = |prefix: &str, items: &[String]| match items {
+        [] => String::new(),
+        _ => format!(" {prefix} {}", items.join(", ")),
+    };
+    let severity =
+        if options.min_severity() == AlertSeverity::Critical { "critical" } else { "all" };
+    let deploys = if options.deploys { " and deploys" } else { "" };
+    let (stacks, recipients) = (list("of", &options.stacks), list("to", &options.email_to));
+    format!("{severity} alerts{deploys}{stacks}{recipients}")
 }
 
 fn row(notifier: &Notifier) -> Row {
@@ -132,6 +228,7 @@ fn row(notifier: &Notifier) -> Row {
         "Name": &notifier.name,
         "Type": notifier.kind().name(),
         "Endpoint": &notifier.origin,
+        "Sends": sends(&notifier.options.clone().unwrap_or_default()),
         "Output": if notifier.include_output { "included" } else { "omitted" },
         "Pending": notifier.pending.to_string(),
         "LastSent": time::ago(notifier.delivered_at.as_ref()),

@@ -48,6 +48,8 @@ pub(crate) enum Command {
     Rollback(rollback::Rollback),
     /// Show a service's revisions, newest first
     History(history::History),
+    /// List the runs of jobs in the last seven days, newest first
+    Runs(super::archive::Runs),
     /// List services
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -92,6 +94,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         Command::Restart(args) => update::restart(client, args).await,
         Command::Rollback(args) => rollback::run(client, args).await,
         Command::History(args) => history::run(client, args).await,
+        Command::Runs(args) => super::archive::runs(client, args).await,
         Command::Ls(args) => ls(client, ListServicesRequest::default(), &args).await,
         Command::Ps { services, listing } => {
             let request = |service| ListTasksRequest { service, ..ListTasksRequest::default() };

@@ -69,6 +69,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         output::line(format!("Version:   {}", describe_versions(versions)))?;
     }
     output::line(format!("Notifiers: {notifiers}"))?;
+    for silence in &status.silences {
+        output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;
+    }
     match status.alerts.len() {
         0 => output::line("Alerts:    none")?,
         count => output::line(format!("Alerts:    {count}"))?,
@@ -81,7 +84,8 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
         let since = alert.meta.as_ref().map(|meta| time::ago(meta.created_at.as_ref()));
         let since = since.map(|since| format!(" ({})", since.to_lowercase())).unwrap_or_default();
         output::line("")?;
-        output::line(format!("{severity} {}{since}", alert.condition().name()))?;
+        let silenced = if alert.silenced { ", silenced" } else { "" };
+        output::line(format!("{severity} {}{since}{silenced}", alert.condition().name()))?;
         output::line(format!("  {}", output::capitalized(&alert.summary)))?;
         if !alert.detail.is_empty() {
             output::line(format!("  Error: {}", alert.detail))?;

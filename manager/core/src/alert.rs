@@ -3,10 +3,13 @@
 //! An alert and its notifications are committed together, so a leader change loses neither. To add
 //! a condition, add a value to `AlertCondition` and report it in `conditions`.
 
+pub mod archive;
 mod cause;
 mod conditions;
 pub mod notifier;
 pub mod outbox;
+pub mod sender;
+pub mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +20,11 @@ use shoal_proto::api::time::{abs_diff, timestamp};
 use shoal_proto::v1::{AlertCondition, Notification};
 
 use crate::clock_random::Context;
-use crate::store::{Alert, Changes, Notifier, Object, Store};
+use crate::store::{Alert, Changes, Object, Store};
 
 pub use conditions::quorum_lost;
 
-/// Maximum number of alerts that one pass writes, which bounds the size of a Raft entry.
+/// Maximum number of alerts that one pass raises or resolves, which bounds the size of a Raft entry.
 const MAX_CHANGES: usize = 500;
 /// Time without a recovery after which a problem no longer counts as recurring.
 const FLAP_RESET_PERIOD: Duration = Duration::from_secs(2 * 3600);
@@ -73,6 +76,10 @@ impl Evaluator {
                 _ if changes.as_slice().len() >= MAX_CHANGES => {}
                 Some(old) => {
                     (alert.id, alert.meta) = (old.id, old.meta.clone());
+                    alert.silenced = old.silenced && silence::covers(store, &alert, now);
+                    if old.silenced && !alert.silenced {
+                        notifications.push(outbox::raised(&alert));
+                    }
                     if alert != **old {
                         changes.update(context, alert);
                     }
@@ -80,26 +87,27 @@ impl Evaluator {
                 None if now >= since + conditions::grace_period(store, alert.condition) => {
                     alert.id = AlertId::from_random(context.bits());
                     alert.meta.created_at = context.stamp();
-                    notifications.push(outbox::raised(&alert));
+                    alert.silenced = silence::covers(store, &alert, now);
+                    notifications.extend((!alert.silenced).then(|| outbox::raised(&alert)));
                     changes.create(context, alert);
                 }
                 None => {}
             }
             next.first_seen.insert(key, since);
         }
-        for (key, alert) in active {
+        for (key, alert) in active.into_iter().take(MAX_CHANGES) {
             changes.delete(&Object::Alert(Arc::clone(alert)));
+            archive::add(store, alert, context, changes);
+            if alert.silenced {
+                continue;
+            }
             notifications.push(Notification {
                 resolved_at: Some(context.stamp()),
                 not_before: next.record_recovery(key, now).map(timestamp),
                 ..outbox::raised(alert)
             });
         }
-        for notifier in store.notifiers().filter(|_| !notifications.is_empty()) {
-            let mut notifier = Notifier::clone(notifier);
-            outbox::enqueue(&mut notifier, &notifications, now);
-            changes.update(context, notifier);
-        }
+        outbox::publish(store, &notifications, context, changes);
         next
     }
 

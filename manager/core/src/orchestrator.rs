@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 mod fencing;
 mod global;
 mod job;
+mod job_runs;
 mod leader_state;
 mod long_running;
 mod network_recreation;
@@ -54,6 +55,7 @@ pub fn reconcile_service(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
+    job_runs::record(store, service, context, changes);
     if service.removing {
         return removal::reconcile_service(store, service, leader_state, context, changes);
     }

@@ -8,6 +8,7 @@
 //! ([`invariants`]). Callers validate beforehand only to give better error messages.
 
 mod alert;
+mod archive;
 mod certificate;
 mod change;
 mod convert;
@@ -35,6 +36,7 @@ use shoal_proto::v1::{
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId};
 
 pub use alert::{Alert, Notifier};
+pub use archive::{JobRun, PastAlert};
 pub use certificate::Certificate;
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;

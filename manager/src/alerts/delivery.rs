@@ -1,10 +1,14 @@
 //! Empties the notifiers' queues. Each message is a job, so a dead endpoint delays no other.
+//!
+//! A heartbeat is an empty message that is always due. The next heartbeat waits until the last
+//! is recorded, so a leader that cannot commit stops sending them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use shoal_core::alert::notifier::heartbeat_interval;
 use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::store::{Changes, Notifier, Object, Store};
 use shoal_proto::NotifierId;
@@ -26,6 +30,7 @@ pub(crate) struct DeliveryLoop {
 
 struct Queue {
     delay: Duration,
+    heartbeat_interval: Option<Duration>,
     /// Uptime of the next attempt, or `None` until the result of the current one is recorded.
     send_at: Option<Duration>,
 }
@@ -58,17 +63,24 @@ impl Loop for DeliveryLoop {
         if !self.messages.finished.is_empty() {
             return self.record(store, now);
         }
-        let has_work = |notifier: &Notifier| !notifier.outbox.pending.is_empty();
+        let has_work = |notifier: &Notifier| {
+            !notifier.outbox.pending.is_empty() || heartbeat_interval(notifier).is_some()
+        };
         self.queues.retain(|id, queue| {
             queue.send_at.is_none() || store.notifier(*id).is_some_and(|one| has_work(one))
         });
         for notifier in store.notifiers().filter(|one| has_work(one)) {
-            let new = Queue { delay: GROUP_INTERVAL, send_at: Some(now.uptime + GROUP_INTERVAL) };
+            let new = Queue {
+                delay: GROUP_INTERVAL,
+                heartbeat_interval: heartbeat_interval(notifier),
+                send_at: Some(now.uptime + GROUP_INTERVAL),
+            };
             let queue = self.queues.entry(notifier.id).or_insert(new);
             if queue.send_at.take_if(|at| *at <= now.uptime).is_none() {
                 continue;
             }
-            let Some(batch) = outbox::due(&notifier.outbox, now.context.now) else {
+            let heartbeat = queue.heartbeat_interval.map(|_| Batch::default());
+            let Some(batch) = outbox::due(&notifier.outbox, now.context.now).or(heartbeat) else {
                 queue.send_at = Some(now.uptime + queue.delay);
                 continue;
             };
@@ -93,7 +105,12 @@ impl Loop for DeliveryLoop {
                 Ok(()) => GROUP_INTERVAL,
                 Err(_) => MAX_RETRY_INTERVAL.min(queue.delay * 2),
             };
-            queue.send_at = Some(self.env.uptime() + queue.delay);
+            let pause = match queue.heartbeat_interval {
+                Some(interval) if result.is_ok() => interval,
+                Some(interval) => interval.min(queue.delay),
+                None => queue.delay,
+            };
+            queue.send_at = Some(self.env.uptime() + pause);
         }
     }
 

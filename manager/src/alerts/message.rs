@@ -2,57 +2,102 @@
 
 use serde_json::{Value, json};
 use shoal_core::alert::outbox::Batch;
-use shoal_proto::v1::{AlertSeverity, Notification};
+use shoal_core::alert::sender::Sender;
+use shoal_proto::v1::{AlertSeverity, DeployNotice, Notification};
 
 /// Maximum bytes of alert text. Discord, the strictest receiver, accepts 2,000 characters.
-const MAX_TEXT_LEN: usize = 1600;
+pub(super) const MAX_CHAT_LEN: usize = 1600;
 
 fn firing(batch: &Batch) -> impl Iterator<Item = &Notification> {
-    batch.notifications.iter().filter(|notification| notification.resolved_at.is_none())
+    batch.notifications.iter().filter(|one| one.alert.is_some() && one.resolved_at.is_none())
+}
+
+fn deploys(batch: &Batch) -> impl Iterator<Item = &DeployNotice> {
+    batch.notifications.iter().filter_map(|notification| notification.deploy.as_ref())
 }
 
 /// Returns an ASCII headline, which is safe in an HTTP header.
-pub(super) fn title(batch: &Batch) -> String {
-    let firing = firing(batch).count();
-    match (firing, batch.notifications.len() - firing) {
-        (0, 0) if batch.omitted == 0 => "Shoal: test message".to_owned(),
-        (_, 0) => format!("Shoal: {firing} firing"),
-        (0, resolved) => format!("Shoal: {resolved} resolved"),
-        (_, resolved) => format!("Shoal: {firing} firing, {resolved} resolved"),
-    }
+pub(super) fn title(sender: &Sender, batch: &Batch) -> String {
+    let counts = [
+        (firing(batch).count(), "firing"),
+        (batch.notifications.iter().filter(|one| one.resolved_at.is_some()).count(), "resolved"),
+        (deploys(batch).filter(|deploy| deploy.succeeded).count(), "deployed"),
+        (deploys(batch).filter(|deploy| !deploy.succeeded).count(), "failed to deploy"),
+    ];
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<_> = counts.map(|(count, what)| format!("{count} {what}")).collect();
+    let news = match (parts.is_empty(), batch.omitted) {
+        (true, 0) => "test message".to_owned(),
+        (true, omitted) => format!("{omitted} omitted"),
+        (false, _) => parts.join(", "),
+    };
+    format!("Shoal {}: {news}", sender.name)
 }
 
-/// Returns the notifications as plain text.
-pub(super) fn text(batch: &Batch) -> String {
+/// Returns the title, followed by the name of the first alert's subject or deploy's stack.
+pub(super) fn email_subject(sender: &Sender, batch: &Batch) -> String {
+    let name = batch.notifications.first().and_then(|first| match &first.deploy {
+        Some(deploy) => Some(&deploy.stack),
+        None => Some(&first.alert.as_ref()?.subject.as_ref()?.name),
+    });
+    let more = if batch.notifications.len() > 1 { ", ..." } else { "" };
+    let about = name.map(|name| format!(" ({name}{more})")).unwrap_or_default();
+    title(sender, batch) + &about.replace(char::is_control, " ")
+}
+
+/// Returns the dashboard page for a message, if the dashboard's URL is configured.
+pub(super) fn link(sender: &Sender, batch: &Batch) -> Option<String> {
+    let path = match batch.notifications.as_slice() {
+        [Notification { deploy: Some(deploy), .. }] => format!("stacks/{}", deploy.stack),
+        all @ [_, ..] if all.iter().all(|one| one.deploy.is_some()) => "stacks".to_owned(),
+        _ => "alerts".to_owned(),
+    };
+    (!sender.dashboard_url.is_empty()).then(|| format!("{}/{path}", sender.dashboard_url))
+}
+
+fn entry(notification: &Notification) -> String {
+    let (label, lines) = match (&notification.alert, &notification.deploy) {
+        (Some(alert), _) if notification.resolved_at.is_some() => {
+            ("resolved".to_owned(), vec![&alert.summary])
+        }
+        (Some(alert), _) => {
+            (alert.severity().name(), vec![&alert.summary, &alert.detail, &alert.next_step])
+        }
+        (None, Some(deploy)) => ("deploy".to_owned(), vec![&deploy.summary, &deploy.detail]),
+        (None, None) => return String::new(),
+    };
+    let lines = lines.into_iter().filter(|line| !line.is_empty());
+    lines.fold(label.to_uppercase() + ": ", |entry, line| entry + line + "\n")
+}
+
+/// Returns as many notifications as fit into `max_len` bytes of plain text, and the link.
+pub(super) fn text(sender: &Sender, batch: &Batch, max_len: usize) -> String {
     let (mut text, mut omitted) = (String::new(), batch.omitted);
-    for notification in &batch.notifications {
-        let Some(alert) = &notification.alert else { continue };
-        let entry = match notification.resolved_at {
-            Some(_) => format!("RESOLVED: {}\n", alert.summary),
-            None => {
-                let severity = alert.severity().name().to_uppercase();
-                let lines = [&alert.summary, &alert.detail, &alert.next_step];
-                let lines = lines.into_iter().filter(|line| !line.is_empty());
-                lines.fold(format!("{severity}: "), |entry, line| entry + line + "\n")
-            }
-        };
-        match text.len() + entry.len() <= MAX_TEXT_LEN {
+    let link = link(sender, batch).map(|link| format!("\n{link}")).unwrap_or_default();
+    // Deploys come last, so that they never displace an alert.
+    let (alerts, deploys): (Vec<_>, Vec<_>) =
+        batch.notifications.iter().partition(|one| one.alert.is_some());
+    for entry in alerts.into_iter().chain(deploys).map(entry) {
+        match text.len() + entry.len() + link.len() <= max_len {
             true => text.push_str(&entry),
             false => omitted += 1,
         }
     }
     match omitted {
-        0 if text.is_empty() => "This notifier works.".to_owned(),
-        0 => text.trim_end().to_owned(),
-        _ => format!("{text}{omitted} more; run `ctl status`."),
+        0 if text.is_empty() => format!("This notifier works.{link}"),
+        0 => format!("{}{link}", text.trim_end()),
+        _ => format!("{text}{omitted} more; run `ctl alerts`.{link}"),
     }
 }
 
 /// Returns the body for a Slack incoming webhook. Summaries quote untrusted text, so the
 /// characters that start links and mentions are escaped.
-pub(super) fn slack(batch: &Batch) -> Value {
-    let text = text(batch).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    json!({ "text": format!("*{}*\n{text}", title(batch)) })
+pub(super) fn slack(sender: &Sender, batch: &Batch) -> Value {
+    let text = text(sender, batch, MAX_CHAT_LEN)
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;");
+    json!({ "text": format!("*{}*\n{text}", title(sender, batch)) })
 }
 
 /// Returns the priority of an ntfy message and the tag that selects its icon.
@@ -61,12 +106,13 @@ pub(super) fn ntfy_style(batch: &Batch) -> (&'static str, &'static str) {
     match alerts.map(|alert| alert.severity()).max() {
         Some(AlertSeverity::Critical) => ("high", "rotating_light"),
         Some(_) => ("default", "warning"),
+        None if deploys(batch).any(|deploy| !deploy.succeeded) => ("default", "warning"),
         None => ("default", "white_check_mark"),
     }
 }
 
-/// Returns the body for a generic webhook. docs/guides/alerts.md documents it.
-pub(super) fn document(cluster: &str, batch: &Batch) -> Value {
+/// Returns the body for a generic webhook. docs/guides/notifications.md documents it.
+pub(super) fn document(sender: &Sender, batch: &Batch) -> Value {
     let entry = |notification: &Notification| {
         let alert = notification.alert.as_ref()?;
         let subject = alert.subject.as_ref()?;
@@ -88,11 +134,25 @@ pub(super) fn document(cluster: &str, batch: &Batch) -> Value {
             "resolved_at": notification.resolved_at.map(|time| time.to_string()),
         }))
     };
+    let deploy = |deploy: &DeployNotice| {
+        json!({
+            "status": if deploy.succeeded { "succeeded" } else { "failed" },
+            "stack": deploy.stack,
+            "revision": deploy.revision,
+            "author": deploy.author,
+            "summary": deploy.summary,
+            "detail": deploy.detail,
+            "ended_at": deploy.ended_at.map(|time| time.to_string()),
+        })
+    };
     json!({
-        "cluster": cluster,
-        "title": title(batch),
-        "text": text(batch),
+        "cluster": sender.id,
+        "cluster_name": sender.name,
+        "url": link(sender, batch),
+        "title": title(sender, batch),
+        "text": text(sender, batch, MAX_CHAT_LEN),
         "alerts": batch.notifications.iter().filter_map(entry).collect::<Vec<_>>(),
+        "deploys": deploys(batch).map(deploy).collect::<Vec<_>>(),
         "omitted": batch.omitted,
     })
 }
@@ -108,7 +168,7 @@ mod tests {
         let summary = format!("<!channel> {}", "x".repeat(300));
         let alert = Some(Alert { summary, ..Alert::default() });
         let notifications = vec![Notification { alert, ..Notification::default() }; 100];
-        let message = slack(&Batch { notifications, omitted: 10 }).to_string();
+        let message = slack(&Sender::default(), &Batch { notifications, omitted: 10 }).to_string();
         assert!(message.len() < 2000 && !message.contains('<'), "{message}");
         assert!(message.contains("106 more"), "{message}");
     }

@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use shoal_core::alert::outbox::{self, Batch};
-use shoal_core::alert::quorum_lost;
+use shoal_core::alert::{quorum_lost, silence};
 use shoal_core::store::{Alert, Notifier};
 use shoal_proto::AlertId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{NodeRole, Notification};
 use tokio::time::{sleep, timeout};
 
-use super::webhook;
+use super::send;
 use crate::linearizable_read::no_leader;
 use crate::raft::{Leadership, Raft};
 use crate::random;
@@ -46,7 +46,11 @@ pub(crate) async fn watch(raft: Raft) {
             Err(_) => {}
         }
         let Some(alert) = alert(&raft, since) else { continue };
-        let notifiers: Vec<_> = raft.store().notifiers().cloned().collect();
+        if silence::covers(&raft.store(), &alert, SystemTime::now()) {
+            continue;
+        }
+        let mut notifiers: Vec<_> = raft.store().notifiers().cloned().collect();
+        notifiers.retain(|notifier| outbox::is_wanted(notifier, &outbox::raised(&alert)));
         let mut reports = Vec::new();
         for notifier in &notifiers {
             reports.push(report(&raft, notifier, &alert));
@@ -61,7 +65,7 @@ async fn report(raft: &Raft, notifier: &Notifier, alert: &Alert) {
         notifications: vec![Notification { resolved_at, ..outbox::raised(alert) }],
         omitted: 0,
     };
-    while webhook::send(raft, notifier, &batch(None)).await.is_err() {
+    while send(raft, notifier, &batch(None)).await.is_err() {
         if timeout(RETRY_INTERVAL, raft.leadership_until(has_leader)).await.is_ok() {
             return;
         }
@@ -71,7 +75,7 @@ async fn report(raft: &Raft, notifier: &Notifier, alert: &Alert) {
     }
     let recovery = batch(Some(timestamp(SystemTime::now())));
     for _ in 0..MAX_RECOVERY_ATTEMPTS {
-        if webhook::send(raft, notifier, &recovery).await.is_ok() {
+        if send(raft, notifier, &recovery).await.is_ok() {
             return;
         }
         sleep(RETRY_INTERVAL).await;

@@ -4,20 +4,23 @@ use std::error::Error;
 use std::time::Duration;
 
 use reqwest::redirect::Policy;
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{Client, Method, StatusCode, Url};
 use shoal_core::alert::outbox::Batch;
+use shoal_core::alert::sender::Sender;
 use shoal_core::store::Notifier;
 use shoal_proto::v1::NotifierKind;
 
 use super::message;
-use crate::raft::Raft;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_URL_LEN: usize = 4096;
+pub(super) const MAX_URL_LEN: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WebhookError {
-    #[error("invalid URL: expected http://HOST/PATH or https://HOST/PATH")]
+    #[error(
+        "invalid URL: expected http://HOST/PATH or https://HOST/PATH, or for email smtp://USER:PASSWORD@HOST:PORT \
+             with special characters percent-encoded"
+    )]
     Url,
     #[error("the request failed: {}", root_cause(.0))]
     Request(reqwest::Error),
@@ -46,6 +49,7 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, WebhookError> {
 /// Returns the message format that the service behind `url` expects.
 pub(crate) fn detect_kind(url: &Url) -> NotifierKind {
     match url.host_str().unwrap_or_default() {
+        _ if url.scheme().starts_with("smtp") => NotifierKind::Email,
         "hooks.slack.com" => NotifierKind::Slack,
         "discord.com" if url.path().ends_with("/slack") => NotifierKind::Slack,
         host if host.starts_with("ntfy.") => NotifierKind::Ntfy,
@@ -55,25 +59,31 @@ pub(crate) fn detect_kind(url: &Url) -> NotifierKind {
 
 /// Posts `batch` as one message. An empty batch is a test message.
 pub(crate) async fn send(
-    raft: &Raft,
+    sender: &Sender,
     notifier: &Notifier,
     batch: &Batch,
 ) -> Result<(), WebhookError> {
-    let cluster = raft.store().cluster().map(|cluster| cluster.state.id.clone());
     // A redirect would turn the POST into a GET and lose the message.
     let client = Client::builder().timeout(REQUEST_TIMEOUT).redirect(Policy::none());
     let client = client.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION"))).build()?;
-    let request = client.post(parse_url(&notifier.url)?);
+    let method = if notifier.kind == NotifierKind::Heartbeat { Method::GET } else { Method::POST };
+    let request = client.request(method, parse_url(&notifier.url)?);
     let request = match notifier.kind {
-        NotifierKind::Slack => request.json(&message::slack(batch)),
+        NotifierKind::Heartbeat => request,
+        NotifierKind::Slack => request.json(&message::slack(sender, batch)),
         NotifierKind::Ntfy => {
             let (priority, tag) = message::ntfy_style(batch);
-            let request = request.header("title", message::title(batch));
-            request.header("priority", priority).header("tags", tag).body(message::text(batch))
+            let mut request = request.header("title", message::title(sender, batch));
+            if let Some(link) = message::link(sender, batch) {
+                request = request.header("click", link);
+            }
+            request.header("priority", priority).header("tags", tag).body(message::text(
+                sender,
+                batch,
+                message::MAX_CHAT_LEN,
+            ))
         }
-        NotifierKind::Webhook | NotifierKind::Unspecified => {
-            request.json(&message::document(&cluster.unwrap_or_default(), batch))
-        }
+        _ => request.json(&message::document(sender, batch)),
     };
     match request.send().await?.status() {
         status if status.is_success() => Ok(()),

@@ -1,15 +1,18 @@
-//! The `Alerts` service: cluster health and notifiers.
+//! The `Alerts` service: cluster health, notifiers, silences and the archive.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use reqwest::Url;
 use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
-use shoal_core::lookup::LookupError;
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
+use shoal_core::alert::{archive, silence};
+use shoal_core::lookup::{self, LookupError};
 use shoal_proto::StatusExt;
+use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::alerts_server::Alerts;
 use shoal_proto::v1::{
     self, AlertCondition, CreateNotifierRequest, CreateNotifierResponse, ErrorReason,
@@ -19,9 +22,10 @@ use shoal_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
+use super::cluster::cluster;
 use super::error::not_found;
 use super::{Api, nodes};
-use crate::alerts::{quorum, unreachable_managers, webhook};
+use crate::alerts::{email, quorum, send, unreachable_managers, webhook};
 
 #[tonic::async_trait]
 impl Alerts for Api {
@@ -57,21 +61,30 @@ impl Alerts for Api {
         &self,
         request: Request<CreateNotifierRequest>,
     ) -> Result<Response<CreateNotifierResponse>, Status> {
-        let CreateNotifierRequest { name, kind, url, include_output } = request.into_inner();
-        let url = webhook::parse_url(&url);
-        let url = url.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let kind = match NotifierKind::try_from(kind) {
-            Ok(NotifierKind::Unspecified) => webhook::detect_kind(&url),
+        let mut request = request.into_inner();
+        let options = request.options.clone().unwrap_or_default();
+        let kind = match NotifierKind::try_from(request.kind) {
+            Ok(NotifierKind::Unspecified) => Url::parse(&request.url)
+                .map_or(NotifierKind::Webhook, |url| webhook::detect_kind(&url)),
             Ok(kind) => kind,
-            Err(_) => return Err(Status::invalid_argument(format!("unknown kind {kind}"))),
+            Err(_) => return Err(invalid(format!("unknown kind {}", request.kind))),
         };
-        let (created, _) = self
+        request.set_kind(kind);
+        match kind {
+            NotifierKind::Email => email::check(&request.url, &options).map_err(invalid)?,
+            _ => request.url = webhook::parse_url(&request.url).map_err(invalid)?.into(),
+        }
+        let (created, store) = self
             .change(|store, context, changes| {
-                notifier::create(store, &name, kind, url.as_str(), include_output, context, changes)
-                    .map_err(to_status)
+                notifier::create(store, &request, context, changes).map_err(to_status)
             })
             .await?;
-        Ok(Response::new(CreateNotifierResponse { notifier: Some(to_api(&created)) }))
+        let mut unknown_stacks = options.stacks;
+        unknown_stacks.retain(|stack| store.stack_by_name(stack).is_none());
+        Ok(Response::new(CreateNotifierResponse {
+            notifier: Some(to_api(&created)),
+            unknown_stacks,
+        }))
     }
 
     async fn list_notifiers(
@@ -102,9 +115,84 @@ impl Alerts for Api {
     ) -> Result<Response<TestNotifierResponse>, Status> {
         let name = request.into_inner().name;
         let notifier = find(&self.store().await?, &name)?;
-        let sent = webhook::send(&self.shared.raft, &notifier, &Batch::default()).await;
+        let sent = send(&self.shared.raft, &notifier, &Batch::default()).await;
         sent.map_err(|error| Status::failed_precondition(format!("notifier {name}: {error}")))?;
         Ok(Response::new(TestNotifierResponse {}))
+    }
+
+    async fn create_silence(
+        &self,
+        request: Request<v1::CreateSilenceRequest>,
+    ) -> Result<Response<v1::CreateSilenceResponse>, Status> {
+        let author = self.author().map(|author| author.user.clone()).unwrap_or_default();
+        let (silence, _) = self
+            .change(|store, context, changes| {
+                let mut cluster = cluster(store)?.clone();
+                let silence =
+                    silence::create(store, &mut cluster.state, request.get_ref(), &author, context)
+                        .map_err(to_status)?;
+                changes.update(context, cluster);
+                Ok(silence)
+            })
+            .await?;
+        Ok(Response::new(v1::CreateSilenceResponse { silence: Some(silence) }))
+    }
+
+    async fn remove_silence(
+        &self,
+        request: Request<v1::RemoveSilenceRequest>,
+    ) -> Result<Response<v1::RemoveSilenceResponse>, Status> {
+        let id = request.into_inner().id;
+        self.change_cluster(|_, state| {
+            let index = state.silences.iter().position(|silence| silence.id == id);
+            let missing = || not_found(LookupError::Missing { kind: "silence", name: id.clone() });
+            Ok(state.silences.remove(index.ok_or_else(missing)?))
+        })
+        .await?;
+        Ok(Response::new(v1::RemoveSilenceResponse {}))
+    }
+
+    async fn list_alerts(
+        &self,
+        request: Request<v1::ListAlertsRequest>,
+    ) -> Result<Response<v1::ListAlertsResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        Ok(Response::new(archive::alerts(&store, &request.into_inner().filter.unwrap_or_default())))
+    }
+
+    async fn list_job_runs(
+        &self,
+        request: Request<v1::ListJobRunsRequest>,
+    ) -> Result<Response<v1::ListJobRunsResponse>, Status> {
+        let store = self.store_for(&request).await?;
+        let request = request.into_inner();
+        let mut filter = request.filter.unwrap_or_default();
+        // A removed job is known only by its runs.
+        let has_runs = store
+            .job_runs()
+            .any(|one| [&one.run.service_name, &one.run.service_id].contains(&&filter.name));
+        if !filter.name.is_empty() && !has_runs {
+            filter.name = lookup::service(&store, &filter.name).map_err(not_found)?.id.to_string();
+        }
+        Ok(Response::new(archive::job_runs(&store, &filter, request.failed)))
+    }
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Validates and normalizes the dashboard's URL, which may be empty.
+pub(super) fn dashboard_url(text: &str) -> Result<String, Status> {
+    const MAX_LEN: usize = 200;
+    let is_base =
+        |url: &Url| url.as_str().len() <= MAX_LEN && !url.as_str().contains(['@', '?', '#']);
+    match webhook::parse_url(text).ok().filter(is_base) {
+        Some(url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
+        None if text.is_empty() => Ok(String::new()),
+        None => {
+            Err(invalid("invalid dashboard URL: expected https://HOST[:PORT], without a query"))
+        }
     }
 }
 
@@ -119,6 +207,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
+        silences: silence::active(store, SystemTime::now()).cloned().collect(),
         versions: Some(shoal_core::upgrade::versions(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
@@ -143,7 +232,11 @@ fn find(store: &Store, name: &str) -> Result<Arc<Notifier>, Status> {
 }
 
 fn to_api(notifier: &Notifier) -> v1::Notifier {
-    let origin = webhook::parse_url(&notifier.url).map(|url| url.origin().ascii_serialization());
+    let origin = Url::parse(&notifier.url).map(|url| {
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{}://{}{port}", url.scheme(), url.host_str().unwrap_or_default())
+    });
+    let heartbeat_interval = notifier::heartbeat_interval(notifier).map(proto_duration);
     v1::Notifier {
         name: notifier.name.clone(),
         kind: notifier.kind.into(),
@@ -152,13 +245,14 @@ fn to_api(notifier: &Notifier) -> v1::Notifier {
         delivered_at: notifier.outbox.delivered_at,
         error: notifier.outbox.error.clone(),
         include_output: notifier.include_output,
+        options: Some(v1::NotifierOptions { heartbeat_interval, ..notifier.options.clone() }),
     }
 }
 
-fn to_status(error: NotifierError) -> Status {
+pub(super) fn to_status(error: NotifierError) -> Status {
     let message = error.to_string();
     match error {
-        NotifierError::Name => Status::invalid_argument(message),
+        NotifierError::Name | NotifierError::Invalid(_) => Status::invalid_argument(message),
         NotifierError::TooMany | NotifierError::OutdatedManagers => {
             Status::failed_precondition(message)
         }

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::SystemTime;
 
+use shoal_core::alert::sender::{self, Sender};
 use shoal_core::encryption::{self, EncryptionError};
 use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
@@ -16,7 +17,7 @@ use shoal_proto::v1::{
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::Api;
+use super::{Api, alerts};
 use crate::ca::ClusterCa;
 use crate::keys::UnlockKey;
 use crate::{backup, ca_rotation};
@@ -24,7 +25,7 @@ use crate::{backup, ca_rotation};
 /// Maximum bytes of backup data per message.
 const BACKUP_CHUNK_BYTES: usize = 1 << 20;
 
-fn cluster(store: &Store) -> Result<&Cluster, Status> {
+pub(super) fn cluster(store: &Store) -> Result<&Cluster, Status> {
     let cluster = store.cluster().map(|cluster| &**cluster);
     cluster.ok_or_else(|| Status::unavailable("the cluster is being set up; try again"))
 }
@@ -38,6 +39,8 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     let cert = |root: &Option<RootCa>| root.clone().unwrap_or_default().cert_pem;
     Ok(GetClusterResponse {
         id: state.id.clone(),
+        name: Sender::from_store(store).name,
+        dashboard_url: state.dashboard_url.clone(),
         spec: Some(Settings::from_store(store).spec()),
         created_at: Some(meta.created_at),
         root_pem: cert(&state.root),
@@ -62,7 +65,7 @@ pub(super) fn backup(
 
 impl Api {
     /// Modifies the cluster object and commits it if it changed.
-    async fn change_cluster<T>(
+    pub(super) async fn change_cluster<T>(
         &self,
         decide: impl Fn(&Store, &mut ClusterState) -> Result<T, Status>,
     ) -> Result<(T, Store), Status> {
@@ -83,8 +86,11 @@ impl Api {
         request: UpdateClusterRequest,
     ) -> Result<UpdateClusterResponse, Status> {
         let new_key = UnlockKey::generate();
+        let url = request.dashboard_url.as_deref().map(alerts::dashboard_url).transpose()?;
         let (unlock_key, store) = self
             .change_cluster(|store, state| {
+                sender::configure(store, state, request.name.as_deref(), url.as_deref())
+                    .map_err(alerts::to_status)?;
                 let mut settings = Settings::from_store(store);
                 let set = |to: &mut _, from: &Option<_>| {
                     if let Some(from) = from {

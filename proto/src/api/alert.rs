@@ -1,6 +1,6 @@
 //! Lowercase names of the alert enums, for messages, tables and metric labels.
 
-use crate::v1::{AlertCondition, AlertSeverity, NotifierKind};
+use crate::v1::{AlertCondition, AlertSeverity, JobRunState, NotifierKind};
 
 macro_rules! names {
     ($($kind:ident $prefix:literal)*) => {$(
@@ -17,5 +17,6 @@ macro_rules! names {
 names! {
     AlertCondition "ALERT_CONDITION_"
     AlertSeverity "ALERT_SEVERITY_"
+    JobRunState "JOB_RUN_STATE_"
     NotifierKind "NOTIFIER_KIND_"
 }

@@ -11,7 +11,9 @@ use shoal_core::ingress::certificates;
 use shoal_core::store::{Changes, Store};
 use shoal_core::{deploy, encryption};
 use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::{EncryptionMode, HttpRoute, NodeState, NotifierKind, RootCa, RouteTls};
+use shoal_proto::v1::{
+    CreateNotifierRequest, EncryptionMode, HttpRoute, NodeState, NotifierKind, RootCa, RouteTls,
+};
 
 use super::{Sim, node_id, scale};
 
@@ -29,7 +31,8 @@ pub(super) fn start(
     match feature {
         0 => {
             let (name, kind) = (format!("hook{}", context.bits() % 2), NotifierKind::Webhook);
-            notifier::create(store, &name, kind, "http://sim", false, context, changes).ok()?;
+            let request = CreateNotifierRequest { name, kind: kind.into(), ..Default::default() };
+            notifier::create(store, &request, context, changes).ok()?;
         }
         1 => {
             let mut stack = scale::stack(0, 1, 1);

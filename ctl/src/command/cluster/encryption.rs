@@ -18,7 +18,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn switch(client: &mut Client, on: bool) -> anyhow::Result<()> {
     let request = UpdateClusterRequest { encryption: Some(on), ..UpdateClusterRequest::default() };
-    with_retry(async || client.control.update_cluster(request).await).await?;
+    with_retry(async || client.control.update_cluster(request.clone()).await).await?;
     let setting = wait(client).await?;
     ensure!(
         setting.failures.is_empty(),

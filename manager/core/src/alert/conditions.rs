@@ -94,6 +94,7 @@ fn problem(condition: AlertCondition, subject: AlertSubject, text: &str, step: &
         summary: one_line(&summary),
         detail: String::new(),
         next_step: step.to_owned(),
+        silenced: false,
     }
 }
 

@@ -1,6 +1,11 @@
 //! Creates notifiers.
 
-use shoal_proto::v1::{NotifierKind, Outbox};
+use std::time::Duration;
+
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::{
+    AlertSeverity, CreateNotifierRequest, NotifierKind, NotifierOptions, Outbox,
+};
 use shoal_proto::{Feature, NotifierId};
 
 use super::outbox;
@@ -11,8 +16,12 @@ use crate::upgrade::cluster_protocol;
 
 /// Maximum number of notifiers. Every change of an alert rewrites all of them.
 const MAX_NOTIFIERS: usize = 16;
+/// Maximum number of stacks in a filter.
+const MAX_STACKS: usize = 100;
+/// Default time between heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The reason why a notifier cannot be created.
+/// The reason why a notifier, a silence or the sender cannot be configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotifierError {
     /// The name is malformed.
@@ -24,28 +33,37 @@ pub enum NotifierError {
     /// The cluster has the maximum number of notifiers.
     #[error("a cluster can have at most {MAX_NOTIFIERS} notifiers; remove one first")]
     TooMany,
-    /// A manager would drop the option to include output.
+    /// An option is malformed or does not apply.
+    #[error("{0}")]
+    Invalid(&'static str),
+    /// A manager would drop the setting.
     #[error(
-        "cannot include output in notifications until all managers are upgraded; \"ctl status\" \
+        "cannot use this notification setting until all managers are upgraded; \"ctl status\" \
          lists the remaining managers"
     )]
     OutdatedManagers,
 }
 
-/// Creates a notifier whose queue holds the active alerts. The caller validates `url`.
+/// Creates a notifier whose queue holds the active alerts. The caller validates the URL and the
+/// email addresses.
 ///
 /// # Errors
 ///
 /// See [`NotifierError`].
 pub fn create(
     store: &Store,
-    name: &str,
-    kind: NotifierKind,
-    url: &str,
-    include_output: bool,
+    request: &CreateNotifierRequest,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Notifier, NotifierError> {
+    let (name, kind, include_output) = (&request.name, request.kind(), request.include_output);
+    let options = request.options.clone().unwrap_or_default();
+    check_options(kind, &options, include_output)?;
+    if matches!(kind, NotifierKind::Email | NotifierKind::Heartbeat)
+        || options != NotifierOptions::default()
+    {
+        require_upgrade(store)?;
+    }
     if !is_name(name) {
         return Err(NotifierError::Name);
     }
@@ -63,12 +81,66 @@ pub fn create(
         meta: Meta::default(),
         name: name.to_owned(),
         kind,
-        url: url.to_owned(),
+        url: request.url.clone(),
+        options,
         include_output,
         outbox: Outbox::default(),
     };
-    let active: Vec<_> = store.alerts().map(|alert| outbox::raised(alert)).collect();
+    let active: Vec<_> =
+        store.alerts().filter(|alert| !alert.silenced).map(|alert| outbox::raised(alert)).collect();
     outbox::enqueue(&mut notifier, &active, context.now);
     changes.create(context, notifier.clone());
     Ok(notifier)
+}
+
+/// Returns the time between the requests of a heartbeat notifier, or `None` for other kinds.
+#[must_use]
+pub fn heartbeat_interval(notifier: &Notifier) -> Option<Duration> {
+    let interval = notifier.options.heartbeat_interval.as_ref();
+    (notifier.kind == NotifierKind::Heartbeat)
+        .then(|| interval.map_or(HEARTBEAT_INTERVAL, std_duration))
+}
+
+pub(super) fn require_upgrade(store: &Store) -> Result<(), NotifierError> {
+    let is_upgraded = Feature::NotifierOptions.is_in(cluster_protocol(store));
+    is_upgraded.then_some(()).ok_or(NotifierError::OutdatedManagers)
+}
+
+/// Returns `message` as an error unless `is_valid`.
+pub(super) fn ensure(is_valid: bool, message: &'static str) -> Result<(), NotifierError> {
+    is_valid.then_some(()).ok_or(NotifierError::Invalid(message))
+}
+
+fn check_options(
+    kind: NotifierKind,
+    options: &NotifierOptions,
+    include_output: bool,
+) -> Result<(), NotifierError> {
+    ensure(
+        options.stacks.len() <= MAX_STACKS && options.stacks.iter().all(|stack| is_name(stack)),
+        "invalid stack filter: expected up to 100 stack names, without wildcards",
+    )?;
+    ensure(
+        AlertSeverity::try_from(options.min_severity).is_ok(),
+        "invalid severity; valid values: warning, critical",
+    )?;
+    ensure(
+        kind == NotifierKind::Email
+            || (options.email_to.is_empty() && options.email_from.is_empty()),
+        "a sender and recipients require an smtp:// or smtps:// URL",
+    )?;
+    let heartbeat_interval = options.heartbeat_interval;
+    if kind != NotifierKind::Heartbeat {
+        return ensure(heartbeat_interval.is_none(), "an interval requires the type heartbeat");
+    }
+    ensure(
+        !include_output
+            && *options == NotifierOptions { heartbeat_interval, ..NotifierOptions::default() },
+        "a heartbeat sends no messages, so it cannot have filters, deploys or output",
+    )?;
+    ensure(
+        heartbeat_interval
+            .is_none_or(|interval| (1..=86_400).contains(&std_duration(&interval).as_secs())),
+        "invalid interval: must be between 1s and 24h",
+    )
 }

@@ -4,14 +4,16 @@
 //! of a recurring problem is held back, and is withdrawn if the problem returns in the meantime.
 //! That bounds the messages about a flapping service without ever delaying bad news.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Notification, Outbox};
+use shoal_proto::v1::{Notification, NotifierKind, Outbox};
 
-use crate::store::{Alert, Notifier};
+use crate::clock_random::Context;
+use crate::store::{Alert, Changes, Notifier, Object, Store};
 
-/// Maximum length of the queue. The oldest notifications beyond it are only counted.
+/// Maximum length of the queue. Beyond it, the oldest deploys and then alerts are only counted.
 const MAX_PENDING: usize = 100;
 
 /// The notifications that are sent as one message.
@@ -26,7 +28,7 @@ pub struct Batch {
 /// Returns the notification that announces `alert`.
 #[must_use]
 pub fn raised(alert: &Alert) -> Notification {
-    Notification { alert: Some(alert.into()), resolved_at: None, not_before: None }
+    Notification { alert: Some(alert.into()), ..Notification::default() }
 }
 
 fn is_held(notification: &Notification, now: SystemTime) -> bool {
@@ -38,10 +40,55 @@ fn problem(notification: &Notification) -> Option<(i32, &str)> {
     Some((alert.condition, &alert.subject.as_ref()?.id))
 }
 
-/// Queues notifications, without the alerts' details unless the notifier has asked for them.
+/// Returns whether a notification passes the notifier's filters.
+#[must_use]
+pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
+    let options = &notifier.options;
+    let has_stack = |stack: &String| options.stacks.is_empty() || options.stacks.contains(stack);
+    match (&notification.alert, &notification.deploy) {
+        _ if notifier.kind == NotifierKind::Heartbeat => false,
+        (Some(alert), _) => {
+            alert.severity() >= options.min_severity()
+                && alert.subject.as_ref().is_some_and(|subject| has_stack(&subject.stack))
+        }
+        (None, Some(deploy)) => options.deploys && has_stack(&deploy.stack),
+        (None, None) => false,
+    }
+}
+
+/// Queues notifications for every notifier that wants them.
+pub(super) fn publish(
+    store: &Store,
+    notifications: &[Notification],
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for old in store.notifiers().filter(|one| notifications.iter().any(|new| is_wanted(one, new))) {
+        // A change set can write an object only once.
+        let written = changes.objects_mut().find_map(|object| match object {
+            Object::Notifier(notifier) if notifier.id == old.id => Some(Arc::make_mut(notifier)),
+            _ => None,
+        });
+        if let Some(notifier) = written {
+            enqueue(notifier, notifications, context.now);
+        } else {
+            let mut notifier = Notifier::clone(old);
+            enqueue(&mut notifier, notifications, context.now);
+            changes.update(context, notifier);
+        }
+    }
+}
+
+/// Queues the wanted notifications, without their details unless the notifier has asked for them.
 pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], now: SystemTime) {
-    let outbox = &mut notifier.outbox;
     for mut new in notifications.iter().cloned() {
+        if !is_wanted(notifier, &new) {
+            continue;
+        }
+        let outbox = &mut notifier.outbox;
+        if let Some(deploy) = new.deploy.as_mut().filter(|_| !notifier.include_output) {
+            deploy.detail.clear();
+        }
         if let Some(alert) = new.alert.as_mut().filter(|_| !notifier.include_output) {
             alert.detail.clear();
         }
@@ -52,7 +99,8 @@ pub(super) fn enqueue(notifier: &mut Notifier, notifications: &[Notification], n
             None => outbox.pending.push(new),
         }
         if outbox.pending.len() > MAX_PENDING {
-            outbox.pending.remove(0);
+            let deploy = outbox.pending.iter().position(|old| old.deploy.is_some());
+            outbox.pending.remove(deploy.unwrap_or(0));
             outbox.omitted += 1;
         }
     }

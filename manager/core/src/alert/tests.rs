@@ -1,15 +1,22 @@
+mod routing;
+
 use std::num::NonZeroU64;
 
 use shoal_proto::v1::{
-    Health, NodeAvailability, NodeState, NodeWarnings, NotifierKind, TaskState, UpdateState,
+    CreateNotifierRequest, Health, NodeAvailability, NodeState, NodeWarnings, TaskState,
+    UpdateState,
 };
 use shoal_proto::{TaskId, VolumeId};
 
 use super::*;
-use crate::store::{Key, Service, Task, Volume};
+use crate::store::{Key, Notifier, Service, Task, Volume};
 use crate::testing::{Cluster, node, service, task};
 
 const NONE: [&str; 0] = [];
+
+fn request(name: &str) -> CreateNotifierRequest {
+    CreateNotifierRequest { name: name.to_owned(), ..Default::default() }
+}
 
 #[derive(Default)]
 struct Fixture {
@@ -22,8 +29,7 @@ impl Fixture {
     fn new() -> Self {
         let mut fixture = Self::default();
         fixture.cluster.commit(|store, context, changes| {
-            notifier::create(store, "ops", NotifierKind::Webhook, "", false, context, changes)
-                .unwrap()
+            notifier::create(store, &request("ops"), context, changes).unwrap()
         });
         fixture
     }
@@ -199,7 +205,8 @@ fn command_output_is_queued_only_for_notifiers_that_ask_for_it() {
 
     let mut fixture = Fixture::new();
     let create = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
-        notifier::create(store, "all", NotifierKind::Webhook, "", true, context, changes).err()
+        let request = CreateNotifierRequest { include_output: true, ..request("all") };
+        notifier::create(store, &request, context, changes).err()
     };
     assert_eq!(fixture.cluster.commit(create), Some(notifier::NotifierError::OutdatedManagers));
     let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..ClusterState::default() };

@@ -51,7 +51,7 @@ fn service_of(store: &Store, change: &Change) -> Option<ServiceId> {
     match change.changed()? {
         Key::Task(id) => Some(store.task(id)?.service),
         Key::Service(id) => Some(id),
-        Key::Revision(revision) => Some(revision.service),
+        Key::Revision(id) | Key::JobRun(id) => Some(id.service),
         _ => None,
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    self, AlertCondition, AlertSeverity, AlertSubject, NotifierKind, ObjectKind, Outbox,
+    self, AlertCondition, AlertSeverity, AlertSubject, NotifierKind, NotifierOptions, ObjectKind,
+    Outbox,
 };
 use shoal_proto::{AlertId, NotifierId};
 
@@ -30,6 +31,8 @@ pub struct Alert {
     pub detail: String,
     /// The remedy, with commands in backticks.
     pub next_step: String,
+    /// Whether a silence has kept the alert from being announced.
+    pub silenced: bool,
 }
 
 /// A destination for alerts.
@@ -47,6 +50,8 @@ pub struct Notifier {
     pub url: String,
     /// Whether messages include [`Alert::detail`].
     pub include_output: bool,
+    /// Filters, and the settings of the kind.
+    pub options: NotifierOptions,
     /// Undelivered notifications and the result of the last delivery.
     pub outbox: Outbox,
 }
@@ -89,6 +94,8 @@ impl From<&Alert> for v1::Alert {
             summary: alert.summary.clone(),
             detail: alert.detail.clone(),
             next_step: alert.next_step.clone(),
+            silenced: alert.silenced,
+            resolved_at: None,
         }
     }
 }
@@ -106,6 +113,7 @@ impl TryFrom<v1::Alert> for Alert {
             summary: alert.summary,
             detail: alert.detail,
             next_step: alert.next_step,
+            silenced: alert.silenced,
         })
     }
 }
@@ -119,6 +127,8 @@ impl From<&Notifier> for v1::NotifierRecord {
             kind: notifier.kind.into(),
             url: notifier.url.clone(),
             include_output: notifier.include_output,
+            options: (notifier.options != NotifierOptions::default())
+                .then(|| notifier.options.clone()),
             outbox: Some(notifier.outbox.clone()),
         }
     }
@@ -135,6 +145,7 @@ impl TryFrom<v1::NotifierRecord> for Notifier {
             name: record.name,
             url: record.url,
             include_output: record.include_output,
+            options: record.options.unwrap_or_default(),
             outbox: record.outbox.unwrap_or_default(),
         })
     }

@@ -387,6 +387,9 @@ fn cluster(old: &ClusterState, new: &ClusterState) -> Option<EntryBuilder> {
     };
     let parts = [
         ("settings", old.spec != new.spec),
+        ("name", old.name != new.name),
+        ("dashboard URL", old.dashboard_url != new.dashboard_url),
+        ("silences", old.silences != new.silences),
         ("encryption", old.encryption != new.encryption),
         ("ingress", ingress(old) != ingress(new)),
         ("worker token", old.worker_secret != new.worker_secret),

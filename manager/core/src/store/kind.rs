@@ -14,6 +14,7 @@ use shoal_proto::{
 };
 
 use super::alert::{Alert, Notifier};
+use super::archive::{JobRun, PastAlert};
 use super::certificate::Certificate;
 use super::change::Stamped;
 use super::convert::ConvertError;
@@ -206,6 +207,10 @@ kinds! {
     Volume(one: VolumeId = one.id) volumes "volume ";
     /// An active alert.
     Alert(one: AlertId = one.id) alerts "alert ";
+    /// A resolved alert.
+    PastAlert(one: AlertId = one.id) past_alerts "past alert ";
+    /// A run of a job.
+    JobRun(one: RevisionId = one.id) job_runs "job run ";
     /// A destination for alerts.
     Notifier(one: NotifierId = one.id) notifiers "notifier ";
     /// The certificate of a routed host.

@@ -18,7 +18,9 @@ pub(crate) fn for_object(object: &Object) -> Vec<Key> {
             network.stack.map(Key::Stack).into_iter().chain(network.node().map(Key::Node)).collect()
         }
         Object::Payload(payload) => payload.stack.map(Key::Stack).into_iter().collect(),
-        Object::Alert(_) | Object::Notifier(_) => Vec::new(),
+        Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) | Object::Notifier(_) => {
+            Vec::new()
+        }
         Object::Service(service) => {
             let vips = service.vips.iter().map(|vip| Key::Network(vip.network));
             service

@@ -40,6 +40,10 @@ const ALERTS: &[Method] = &[
     rpc("ListNotifiers", Operator, Manager).idempotent(),
     rpc("RemoveNotifier", Operator, Leader),
     rpc("TestNotifier", Operator, Leader),
+    rpc("CreateSilence", Operator, Leader),
+    rpc("RemoveSilence", Operator, Leader),
+    rpc("ListAlerts", Operator, Manager).viewer(),
+    rpc("ListJobRuns", Operator, Manager).viewer(),
 ];
 
 const AUDIT: &[Method] = &[

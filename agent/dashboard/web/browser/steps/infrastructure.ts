@@ -48,6 +48,10 @@ export async function listResources(ui: Dashboard) {
   await ui.field("URL").fill("http://127.0.0.1:9/hook");
   await ui.confirm("Add");
   await ui.sees("JSON webhook", ui.row("ops"));
+  await ui.button("Add silence").click();
+  await ui.field("Comment").fill("maintenance");
+  await ui.confirm("Add");
+  await ui.sees("All alerts", ui.row("maintenance"));
 
   await ui.visit("/nodes");
   await ui.page.getByRole("img", { name: "Memory over time" }).locator("canvas").waitFor();

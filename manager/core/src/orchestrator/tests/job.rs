@@ -1,6 +1,7 @@
 //! Tests for jobs and scheduled jobs.
 
 mod properties;
+mod runs;
 
 use std::time::Duration;
 

@@ -5,6 +5,7 @@ import { capitalize } from "@/model/format";
 import { paths } from "@/model/paths";
 import { alertsAbout } from "@/state/cluster";
 import { alertStatus } from "@/state/status";
+import { Badge } from "@/ui/Badge";
 import { Notice } from "@/ui/states";
 import { Message, Time } from "@/ui/text";
 
@@ -42,6 +43,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
                 <Link href={subjectPath(alert.subject)}>
                   {alertStatus(alert).label}: {alert.subject?.name}
                 </Link>
+                {alert.silenced && <Badge tone="neutral" label="Silenced" />}
                 <small class="push-right">
                   <Time value={alert.meta?.createdAt} />
                 </small>

@@ -3,7 +3,9 @@ import { isAdmin } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Page } from "@/ui/Page";
 import { AlertList } from "./AlertList";
+import { JobRuns, PastAlerts } from "./archive";
 import { Notifiers } from "./Notifiers";
+import { Silences } from "./Silences";
 
 export function AlertsPage() {
   return (
@@ -11,7 +13,10 @@ export function AlertsPage() {
       <Card title="Active alerts">
         <AlertList alerts={cluster.alerts.list} />
       </Card>
+      <Silences />
       {isAdmin() && <Notifiers />}
+      <PastAlerts />
+      <JobRuns />
     </Page>
   );
 }

@@ -1,7 +1,7 @@
 import { BellIcon, PlusIcon } from "lucide-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { type Notifier, NotifierKind } from "@/generated";
+import { AlertSeverity, type Notifier, NotifierKind } from "@/generated";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
 import { DialogButton, FormDialog, type SubmitHandler } from "@/ui/Dialog";
@@ -17,7 +17,23 @@ const FORMATS: Record<NotifierKind, string> = {
   [NotifierKind.WEBHOOK]: "JSON webhook",
   [NotifierKind.SLACK]: "Slack",
   [NotifierKind.NTFY]: "ntfy",
+  [NotifierKind.EMAIL]: "Email",
+  [NotifierKind.HEARTBEAT]: "Heartbeat",
 };
+
+function sends({ options }: Notifier): string {
+  if (options?.heartbeatInterval) return `A request every ${options.heartbeatInterval.seconds} s`;
+  return [
+    options?.minSeverity === AlertSeverity.CRITICAL ? "Critical alerts" : "All alerts",
+    options?.deploys && "and deploys",
+    options?.stacks.length && `of ${options.stacks.join(", ")}`,
+    options?.emailTo.length && `to ${options.emailTo.join(", ")}`,
+  ]
+    .filter(Boolean)
+    .join(" ");
+}
+
+const split = (list: string) => list.split(/[\s,]+/).filter(Boolean);
 
 const COLUMNS: Column<Notifier>[] = [
   { title: "Name", cell: ({ name }) => name },
@@ -36,6 +52,7 @@ const COLUMNS: Column<Notifier>[] = [
   },
   { title: "Format", cell: ({ kind }) => FORMATS[kind] },
   { title: "Destination", cell: ({ origin }) => origin },
+  { title: "Sends", kind: "text", cell: sends },
   { title: "Output", cell: ({ includeOutput }) => (includeOutput ? "Included" : "Omitted") },
   { title: "Last delivery", cell: ({ deliveredAt }) => <Time value={deliveredAt} /> },
   { title: "Pending", kind: "number", cell: ({ pending }) => pending },
@@ -61,7 +78,7 @@ export function Notifiers() {
   });
   const empty = (
     <Empty icon={BellIcon} title="No notifiers">
-      Add a notifier to send alerts to Slack, ntfy or a webhook.
+      Add a notifier to send alerts to email, Slack, ntfy or a webhook.
     </Empty>
   );
   return (
@@ -84,13 +101,21 @@ export function Notifiers() {
 
 function AddDialog() {
   const add: SubmitHandler = async (field) => {
-    await api.alerts.createNotifier({
+    const { unknownStacks } = await api.alerts.createNotifier({
       name: field("name"),
       url: field("url"),
       kind: Number(field("kind")),
       includeOutput: field("includeOutput") !== "",
+      options: {
+        stacks: split(field("stacks")),
+        minSeverity: field("critical") ? AlertSeverity.CRITICAL : AlertSeverity.UNSPECIFIED,
+        deploys: field("deploys") !== "",
+        emailTo: split(field("to")),
+        emailFrom: field("from"),
+      },
     });
-    return `Added ${field("name")}`;
+    const warning = unknownStacks.length ? `; no such stack yet: ${unknownStacks.join(", ")}` : "";
+    return `Added ${field("name")}${warning}`;
   };
   return (
     <FormDialog title="Add a notifier" submitLabel="Add" onSubmit={add}>
@@ -100,7 +125,7 @@ function AddDialog() {
         name="url"
         type="url"
         required
-        hint="The URL is stored as a secret and is not shown again."
+        hint="The URL is stored as a secret and is not shown again. For email: smtp://USER:PASSWORD@HOST"
       />
       <SelectField label="Format" name="kind">
         {Object.entries(FORMATS).map(([kind, label]) => (
@@ -109,6 +134,15 @@ function AddDialog() {
           </option>
         ))}
       </SelectField>
+      <InputField label="Email recipients" name="to" type="email" multiple />
+      <InputField label="Email sender" name="from" />
+      <InputField
+        label="Stacks"
+        name="stacks"
+        hint="Separated by commas. Leave empty for all stacks and nodes."
+      />
+      <Checkbox label="Send only critical alerts" name="critical" />
+      <Checkbox label="Also send the results of deploys" name="deploys" />
       <Checkbox
         label="Include the output of health checks, hooks and dump commands"
         name="includeOutput"

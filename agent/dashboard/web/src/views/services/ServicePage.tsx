@@ -2,7 +2,7 @@ import { UpdateState } from "@/generated";
 import { plural, sentenceCase } from "@/model/format";
 import { paths } from "@/model/paths";
 import { cluster, type LiveService, stackNameOf, tasksOfService } from "@/state/cluster";
-import { isCurrent, serviceStatus } from "@/state/status";
+import { isCurrent, isJob, serviceStatus } from "@/state/status";
 import { canManage, canReadLogs } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Meter } from "@/ui/Meter";
@@ -10,6 +10,7 @@ import { NotFound, Page } from "@/ui/Page";
 import { Tabs } from "@/ui/Tabs";
 import { Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
+import { JobRuns } from "@/views/alerts/archive";
 import { EventTable } from "@/views/events/EventTable";
 import { RouteCard } from "@/views/ingress/RouteTable";
 import { LogViewer } from "@/views/logs/LogViewer";
@@ -52,6 +53,7 @@ export function ServicePage({ name, tab }: { name: string; tab?: string }) {
         selected={tab}
         tabs={{
           Overview: overview,
+          Runs: isJob(service) && <JobRuns name={name} />,
           Logs: canReadLogs(stack) && <LogViewer name={name} source={{ service: name }} />,
           Terminal: canManage(stack) && <TerminalPanel tasks={tasks} />,
           Settings: <ServiceSettings service={service} />,

@@ -1,0 +1,153 @@
+//! Filters, silences and the archive.
+
+use shoal_proto::api::time::proto_duration;
+use shoal_proto::v1::{
+    self, AlertSeverity, ArchiveFilter, NotifierKind, NotifierOptions, SilenceScope,
+};
+use shoal_proto::{PROTOCOL_VERSION, ServiceId};
+
+use super::*;
+use crate::alert::notifier::NotifierError;
+use crate::store::{JobRun, Meta, RevisionId};
+use crate::testing::stack;
+
+fn upgraded() -> Fixture {
+    let mut fixture = Fixture::new();
+    let state = v1::ClusterState { protocol: PROTOCOL_VERSION, ..Default::default() };
+    fixture.cluster.put(crate::store::Cluster { meta: Meta::default(), state });
+    fixture
+}
+
+fn add(
+    fixture: &mut Fixture,
+    name: &str,
+    kind: NotifierKind,
+    edit: fn(&mut NotifierOptions),
+) -> Result<Notifier, NotifierError> {
+    let mut request = CreateNotifierRequest { kind: kind.into(), ..request(name) };
+    edit(request.options.get_or_insert_default());
+    fixture
+        .cluster
+        .commit(|store, context, changes| notifier::create(store, &request, context, changes))
+}
+
+fn mute(fixture: &mut Fixture, seconds: u64, subject: &str) -> Result<v1::Silence, NotifierError> {
+    let request = v1::CreateSilenceRequest {
+        scope: Some(SilenceScope { subject: subject.to_owned(), ..Default::default() }),
+        duration: Some(proto_duration(Duration::from_secs(seconds))),
+        comment: String::new(),
+    };
+    fixture.cluster.commit(|store, context, changes| {
+        let mut cluster = (**store.cluster().unwrap()).clone();
+        let created = silence::create(store, &mut cluster.state, &request, "root", context);
+        changes.update(context, cluster);
+        created
+    })
+}
+
+fn change_leader(fixture: &mut Fixture) {
+    fixture.cluster.store = Store::restore(fixture.cluster.store.snapshot()).unwrap();
+    fixture.evaluator = Evaluator::default();
+}
+
+fn prune(fixture: &mut Fixture) {
+    fixture.cluster.commit(|store, context, changes| archive::prune(store, context.now, changes));
+}
+
+#[test]
+fn notifiers_get_only_their_stacks_and_severities() {
+    let (mut fixture, kind) = (upgraded(), NotifierKind::Webhook);
+    add(&mut fixture, "pager", kind, |one| one.set_min_severity(AlertSeverity::Critical)).unwrap();
+    add(&mut fixture, "team", kind, |one| one.stacks.push("shop".to_owned())).unwrap();
+    add(&mut fixture, "other", kind, |one| one.stacks.push("blog".to_owned())).unwrap();
+    add(&mut fixture, "monitor", NotifierKind::Heartbeat, |_| ()).unwrap();
+    change_leader(&mut fixture);
+    let (shop, mut web) = (stack(1, "shop"), service(1, "shop_web", 0));
+    web.stack = Some(shop.id);
+    web.update.set_state(UpdateState::Paused);
+    fixture.cluster.put(shop);
+    fixture.cluster.put(web);
+    fixture.set_node(1, NodeState::Down);
+    fixture.after(1);
+    let queued = ["ops", "pager", "team", "other", "monitor"].map(|name| {
+        let pending = fixture.cluster.store.notifier_by_name(name).unwrap().outbox.pending.iter();
+        Vec::from_iter(pending.map(|one| one.alert.as_ref().unwrap().condition().name())).join(" ")
+    });
+    assert_eq!(queued, ["node_down deploy_failed", "node_down", "deploy_failed", "", ""]);
+}
+
+#[test]
+fn settings_that_would_be_ignored_are_refused() {
+    let (hook, heartbeat) = (NotifierKind::Webhook, NotifierKind::Heartbeat);
+    let outdated = add(&mut Fixture::new(), "new", hook, |one| one.deploys = true);
+    assert_eq!(outdated, Err(NotifierError::OutdatedManagers));
+    let fixture = &mut upgraded();
+    add(fixture, "new", heartbeat, |one| one.deploys = true).unwrap_err();
+    add(fixture, "new", heartbeat, |one| one.heartbeat_interval = Some(Default::default()))
+        .unwrap_err();
+    add(fixture, "new", hook, |one| one.email_to.push("a@b.test".to_owned())).unwrap_err();
+    add(fixture, "new", hook, |one| one.min_severity = 9).unwrap_err();
+    for (seconds, subject) in [(0, ""), (u64::MAX, ""), (60, "typo")] {
+        mute(fixture, seconds, subject).unwrap_err();
+    }
+}
+
+#[test]
+fn silence_postpones_lasting_alerts_and_drops_passing_ones() {
+    let mut fixture = upgraded();
+    fixture.set_node(1, NodeState::Down);
+    fixture.after(1);
+    mute(&mut fixture, 60, "").unwrap();
+    (2..=3).for_each(|number| fixture.set_node(number, NodeState::Down));
+    assert_eq!(fixture.after(1).len(), 3);
+    change_leader(&mut fixture);
+    (1..=2).for_each(|number| fixture.set_node(number, NodeState::Ready));
+    fixture.after(58);
+    assert_eq!(fixture.deliver(), [false, true], "only the first node is reported");
+    assert!(fixture.evaluator.depends_on_time());
+    fixture.after(1);
+    fixture.after(1);
+    assert_eq!(fixture.deliver(), [false], "the third node is still down");
+
+    mute(&mut fixture, 60, &node(1).spec.name).unwrap();
+    (1..=2).for_each(|number| fixture.set_node(number, NodeState::Down));
+    fixture.after(1);
+    assert_eq!(fixture.deliver(), [false], "the second node is not silenced");
+}
+
+#[test]
+fn resolved_alert_is_kept_for_seven_days() {
+    let mut fixture = upgraded();
+    for state in [NodeState::Down, NodeState::Ready] {
+        fixture.set_node(1, state);
+        fixture.after(1);
+    }
+    change_leader(&mut fixture);
+    for (seconds, count) in [(7 * 86_400 - 1, 1), (1, 0)] {
+        fixture.after(seconds);
+        prune(&mut fixture);
+        let listed = archive::alerts(&fixture.cluster.store, &ArchiveFilter::default());
+        assert_eq!(listed.alerts.len(), count);
+    }
+}
+
+#[test]
+fn noisy_job_evicts_only_its_own_successes() {
+    let mut fixture = upgraded();
+    fixture.cluster.commit(|_, context, changes| {
+        for number in 0..archive::MAX_RUNS as u64 + 100 {
+            let run = v1::JobRun {
+                service_name: if number < 7 { "nightly" } else { "noisy" }.to_owned(),
+                error: if number == 7 { "exit code 1" } else { "" }.to_owned(),
+                ended_at: Some(timestamp(context.now + Duration::from_secs(number))),
+                ..Default::default()
+            };
+            let id = RevisionId { service: ServiceId::from_bits(1), number };
+            changes.create(context, JobRun { id, meta: Meta::default(), run });
+        }
+    });
+    prune(&mut fixture);
+    let kept = Vec::from_iter(fixture.cluster.store.job_runs().map(|one| one.id.number));
+    assert_eq!(kept.len(), archive::MAX_RUNS);
+    assert_eq!(kept[..9], [0, 1, 2, 3, 4, 5, 6, 7, 108]);
+}
