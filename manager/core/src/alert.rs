@@ -6,6 +6,7 @@
 pub mod archive;
 mod cause;
 mod conditions;
+pub(crate) mod deploy_notice;
 pub mod notifier;
 pub mod outbox;
 pub mod sender;

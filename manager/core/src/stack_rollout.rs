@@ -18,6 +18,7 @@ use shoal_proto::{Feature, StackId};
 
 pub use supervisor::Supervisor;
 
+use crate::alert::deploy_notice;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::orchestrator::rollout::{RolloutTarget, Tracker};
@@ -140,12 +141,13 @@ fn tracker(rollout: &StackRollout) -> Tracker {
 
 /// Records the result of a rollout, whose final state is already set.
 fn finish(
-    _store: &Store,
+    store: &Store,
     stack: &Stack,
     rollout: StackRollout,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
     let rollout = StackRollout { ended_at: Some(context.stamp()), access: None, ..rollout };
+    deploy_notice::publish(store, &stack.spec.name, &rollout, context, changes);
     changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
 }

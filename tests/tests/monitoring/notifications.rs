@@ -81,6 +81,9 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     let fixed = agent.file("app.yml", &JOB.replace("exit 3", "exit 0"));
     ctl(&format!("stack deploy -f {fixed} app"));
     expect("RESOLVED: service app_job failed its last run");
+    for result in ["revision 1 by root failed", "revision 2 by root succeeded"] {
+        until(result, || format!("{:?}", hook.requests("/hook")), |sent| sent.contains(result));
+    }
     let pings = until("heartbeats repeat", || hook.requests("/ping"), |pings| pings.len() > 1);
     assert!(pings.iter().all(|ping| ping.head.starts_with("GET ") && ping.body.is_empty()));
 

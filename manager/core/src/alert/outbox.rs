@@ -4,14 +4,13 @@
 //! of a recurring problem is held back, and is withdrawn if the problem returns in the meantime.
 //! That bounds the messages about a flapping service without ever delaying bad news.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{Notification, NotifierKind, Outbox};
 
 use crate::clock_random::Context;
-use crate::store::{Alert, Changes, Notifier, Object, Store};
+use crate::store::{Alert, Changes, Notifier, Store};
 
 /// Maximum length of the queue. Beyond it, the oldest deploys and then alerts are only counted.
 const MAX_PENDING: usize = 100;
@@ -56,7 +55,7 @@ pub fn is_wanted(notifier: &Notifier, notification: &Notification) -> bool {
     }
 }
 
-/// Queues notifications for every notifier that wants them.
+/// Queues notifications for every notifier that wants them. Call it once per change set.
 pub(super) fn publish(
     store: &Store,
     notifications: &[Notification],
@@ -64,18 +63,9 @@ pub(super) fn publish(
     changes: &mut Changes,
 ) {
     for old in store.notifiers().filter(|one| notifications.iter().any(|new| is_wanted(one, new))) {
-        // A change set can write an object only once.
-        let written = changes.objects_mut().find_map(|object| match object {
-            Object::Notifier(notifier) if notifier.id == old.id => Some(Arc::make_mut(notifier)),
-            _ => None,
-        });
-        if let Some(notifier) = written {
-            enqueue(notifier, notifications, context.now);
-        } else {
-            let mut notifier = Notifier::clone(old);
-            enqueue(&mut notifier, notifications, context.now);
-            changes.update(context, notifier);
-        }
+        let mut notifier = Notifier::clone(old);
+        enqueue(&mut notifier, notifications, context.now);
+        changes.update(context, notifier);
     }
 }
 

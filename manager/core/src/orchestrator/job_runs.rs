@@ -24,7 +24,7 @@ pub(super) fn record(
     let mut is_recorded = false;
     for old in store.service_runs(service.id) {
         is_recorded |= old.id.number == latest;
-        // Scaling a job up reopens its latest run.
+        // Scaling a job up, or starting a stopped job, reopens its latest run.
         let is_reopened = old.id.number == latest
             && is_active(service)
             && service.job.ended_at != old.run.ended_at;
@@ -58,7 +58,7 @@ pub(super) fn record(
 
 /// Returns whether the service is a job that may run tasks.
 fn is_active(service: &Service) -> bool {
-    service.is_job() && !service.removing
+    service.is_job() && !service.removing && !service.is_stopped() && !service.job.skipped
 }
 
 /// Returns `run` with the state that its tasks have reached.

@@ -151,3 +151,28 @@ fn noisy_job_evicts_only_its_own_successes() {
     assert_eq!(kept.len(), archive::MAX_RUNS);
     assert_eq!(kept[..9], [0, 1, 2, 3, 4, 5, 6, 7, 108]);
 }
+
+#[test]
+fn deploy_messages_are_opt_in_and_never_displace_an_alert() {
+    use v1::StackRolloutState::{RolledBack, Succeeded};
+
+    let mut fixture = upgraded();
+    add(&mut fixture, "team", NotifierKind::Webhook, |one| one.deploys = true).unwrap();
+    fixture.set_node(1, NodeState::Down);
+    fixture.after(1);
+    // The successful deploys change nothing.
+    for state in [RolledBack, Succeeded].repeat(110) {
+        let reasons = vec!["OUTPUT".to_owned()];
+        let rollout =
+            v1::StackRollout { state: state.into(), revision: 2, reasons, ..Default::default() };
+        fixture.cluster.commit(|store, context, changes| {
+            deploy_notice::publish(store, "shop", &rollout, context, changes);
+        });
+    }
+    let pending =
+        |name: &str| fixture.cluster.store.notifier_by_name(name).unwrap().outbox.pending.clone();
+    assert_eq!(pending("ops"), pending("team")[..1]);
+    let last = pending("team").pop().unwrap().deploy.unwrap();
+    assert_eq!(last.summary, "stack shop: deploy of revision 2 failed and was rolled back");
+    assert_eq!(last.detail, "");
+}

@@ -1,0 +1,54 @@
+//! Announces the result of a stack's deploy or rollback.
+
+use shoal_proto::v1::{
+    AlertCondition, DeployNotice, Notification, StackRollout, StackRolloutState,
+};
+
+use super::{outbox, silence};
+use crate::clock_random::Context;
+use crate::store::{Changes, Store};
+use crate::text::truncate;
+
+/// Maximum length of the reasons for a failure in bytes.
+const MAX_DETAIL_LEN: usize = 400;
+
+/// Queues the message about a rollout that has ended, unless it had no effect or is silenced.
+pub(crate) fn publish(
+    store: &Store,
+    stack: &str,
+    rollout: &StackRollout,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let succeeded = rollout.state() == StackRolloutState::Succeeded;
+    let condition =
+        if succeeded { AlertCondition::Unspecified } else { AlertCondition::DeployFailed };
+    if (succeeded && !rollout.changed) || silence::applies(store, stack, "", condition, context.now)
+    {
+        return;
+    }
+    let action = match rollout.restored_revision {
+        0 => format!("deploy of revision {}", rollout.revision),
+        restored => format!("rollback to revision {restored}"),
+    };
+    let result = match rollout.state() {
+        StackRolloutState::Succeeded => "succeeded",
+        StackRolloutState::RolledBack => "failed and was rolled back",
+        StackRolloutState::RollbackFailed => "failed, and so did its rollback",
+        _ => "failed",
+    };
+    let author = rollout.author.as_ref().map(|author| author.user.clone()).unwrap_or_default();
+    let by = if author.is_empty() { "" } else { " by " };
+    let reasons = [&rollout.reasons[..], &rollout.rollback_reasons[..]].concat().join("; ");
+    let notice = DeployNotice {
+        stack: stack.to_owned(),
+        revision: rollout.revision,
+        succeeded,
+        summary: format!("stack {stack}: {action}{by}{author} {result}"),
+        detail: truncate(&reasons, MAX_DETAIL_LEN).replace(char::is_control, " "),
+        author,
+        ended_at: rollout.ended_at,
+    };
+    let notification = Notification { deploy: Some(notice), ..Notification::default() };
+    outbox::publish(store, &[notification], context, changes);
+}
