@@ -79,6 +79,12 @@ pub struct Alert {
     /// The underlying error, if it may quote the output of a health check, hook or dump command.
     #[prost(string, tag = "8")]
     pub detail: ::prost::alloc::string::String,
+    /// Whether a silence has kept the alert from being announced.
+    #[prost(bool, tag = "30")]
+    pub silenced: bool,
+    /// When the problem ended. Unset while the alert is active.
+    #[prost(message, optional, tag = "31")]
+    pub resolved_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for Alert {
     const NAME: &'static str = "Alert";
@@ -114,6 +120,9 @@ pub struct Notifier {
     /// Whether messages include the `detail` of alerts.
     #[prost(bool, tag = "7")]
     pub include_output: bool,
+    /// Filters, and the settings of the kind.
+    #[prost(message, optional, tag = "30")]
+    pub options: ::core::option::Option<NotifierOptions>,
 }
 impl ::prost::Name for Notifier {
     const NAME: &'static str = "Notifier";
@@ -179,6 +188,9 @@ pub struct GetClusterStatusResponse {
     /// Notifiers whose last delivery did not fail.
     #[prost(message, optional, tag = "6")]
     pub notifiers: ::core::option::Option<HealthCount>,
+    /// The silences in effect, oldest first.
+    #[prost(message, repeated, tag = "30")]
+    pub silences: ::prost::alloc::vec::Vec<Silence>,
     /// Versions of the agents and of the cluster.
     #[prost(message, optional, tag = "7")]
     pub versions: ::core::option::Option<ClusterVersions>,
@@ -235,11 +247,15 @@ pub struct CreateNotifierRequest {
     #[prost(enumeration = "NotifierKind", tag = "2")]
     pub kind: i32,
     /// HTTP or HTTPS URL to post to. A user and password in it are sent as basic authentication.
+    /// For email, smtp://\[USER:PASSWORD@\]HOST[:PORT][?tls=required|none] or smtps://.
     #[prost(string, tag = "3")]
     pub url: ::prost::alloc::string::String,
     /// Include the `detail` of alerts, which can quote the output of commands in containers.
     #[prost(bool, tag = "4")]
     pub include_output: bool,
+    /// Filters, and the settings of the kind.
+    #[prost(message, optional, tag = "30")]
+    pub options: ::core::option::Option<NotifierOptions>,
 }
 impl ::prost::Name for CreateNotifierRequest {
     const NAME: &'static str = "CreateNotifierRequest";
@@ -257,6 +273,9 @@ pub struct CreateNotifierResponse {
     /// The new notifier.
     #[prost(message, optional, tag = "1")]
     pub notifier: ::core::option::Option<Notifier>,
+    /// The stacks in the filter that do not exist at present.
+    #[prost(string, repeated, tag = "2")]
+    pub unknown_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for CreateNotifierResponse {
     const NAME: &'static str = "CreateNotifierResponse";
@@ -356,6 +375,307 @@ impl ::prost::Name for TestNotifierResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.TestNotifierResponse".into()
+    }
+}
+/// The filters of a notifier, and the settings that only some kinds have.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NotifierOptions {
+    /// Send only messages about these stacks. If empty, send all, including those about nodes.
+    #[prost(string, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Send only alerts of at least this severity.
+    #[prost(enumeration = "AlertSeverity", tag = "2")]
+    pub min_severity: i32,
+    /// Also send the result of each stack deploy and rollback.
+    #[prost(bool, tag = "3")]
+    pub deploys: bool,
+    /// Sender of email. Defaults to the URL's user if that is an address, else the first recipient.
+    #[prost(string, tag = "4")]
+    pub email_from: ::prost::alloc::string::String,
+    /// Recipients of email.
+    #[prost(string, repeated, tag = "5")]
+    pub email_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time between heartbeats, from a second to a day. Defaults to a minute.
+    #[prost(message, optional, tag = "6")]
+    pub heartbeat_interval: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for NotifierOptions {
+    const NAME: &'static str = "NotifierOptions";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NotifierOptions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NotifierOptions".into()
+    }
+}
+/// Selects the alerts that match all fields that are set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SilenceScope {
+    /// Name of a stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Full name of a service, node or other subject.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// The kind of problem.
+    #[prost(enumeration = "AlertCondition", tag = "3")]
+    pub condition: i32,
+}
+impl ::prost::Name for SilenceScope {
+    const NAME: &'static str = "SilenceScope";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SilenceScope".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SilenceScope".into()
+    }
+}
+/// A period in which new alerts are not announced. Those that outlast it are announced at its end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Silence {
+    /// ID of the silence.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The affected alerts.
+    #[prost(message, optional, tag = "2")]
+    pub scope: ::core::option::Option<SilenceScope>,
+    /// When the silence ends.
+    #[prost(message, optional, tag = "3")]
+    pub ends_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The reason for the silence.
+    #[prost(string, tag = "4")]
+    pub comment: ::prost::alloc::string::String,
+    /// The user who created the silence.
+    #[prost(string, tag = "5")]
+    pub author: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Silence {
+    const NAME: &'static str = "Silence";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Silence".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Silence".into()
+    }
+}
+/// Request for Alerts.CreateSilence.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSilenceRequest {
+    /// The affected alerts. Unset selects all.
+    #[prost(message, optional, tag = "1")]
+    pub scope: ::core::option::Option<SilenceScope>,
+    /// Length of the silence, from a second to 30 days.
+    #[prost(message, optional, tag = "2")]
+    pub duration: ::core::option::Option<::prost_types::Duration>,
+    /// The reason for the silence, in one line of at most 200 bytes.
+    #[prost(string, tag = "3")]
+    pub comment: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CreateSilenceRequest {
+    const NAME: &'static str = "CreateSilenceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateSilenceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateSilenceRequest".into()
+    }
+}
+/// Response of Alerts.CreateSilence.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSilenceResponse {
+    /// The new silence.
+    #[prost(message, optional, tag = "1")]
+    pub silence: ::core::option::Option<Silence>,
+}
+impl ::prost::Name for CreateSilenceResponse {
+    const NAME: &'static str = "CreateSilenceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CreateSilenceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CreateSilenceResponse".into()
+    }
+}
+/// Request for Alerts.RemoveSilence.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveSilenceRequest {
+    /// ID of the silence.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveSilenceRequest {
+    const NAME: &'static str = "RemoveSilenceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveSilenceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveSilenceRequest".into()
+    }
+}
+/// Response of Alerts.RemoveSilence.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveSilenceResponse {}
+impl ::prost::Name for RemoveSilenceResponse {
+    const NAME: &'static str = "RemoveSilenceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RemoveSilenceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RemoveSilenceResponse".into()
+    }
+}
+/// Selects alerts or job runs. Unset fields match everything.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveFilter {
+    /// Name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Full name or ID of the job, or of the alert's subject.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Omit entries that ended before this time.
+    #[prost(message, optional, tag = "3")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    /// Omit entries that started after this time.
+    #[prost(message, optional, tag = "4")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+    /// Number of entries to return. The default and the maximum are 1,000.
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+}
+impl ::prost::Name for ArchiveFilter {
+    const NAME: &'static str = "ArchiveFilter";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ArchiveFilter".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ArchiveFilter".into()
+    }
+}
+/// Request for Alerts.ListAlerts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAlertsRequest {
+    /// The alerts to return.
+    #[prost(message, optional, tag = "1")]
+    pub filter: ::core::option::Option<ArchiveFilter>,
+}
+impl ::prost::Name for ListAlertsRequest {
+    const NAME: &'static str = "ListAlertsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListAlertsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListAlertsRequest".into()
+    }
+}
+/// Response of Alerts.ListAlerts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAlertsResponse {
+    /// The active alerts and then the resolved alerts, each newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub alerts: ::prost::alloc::vec::Vec<Alert>,
+    /// Number of matching alerts beyond the limit.
+    #[prost(uint64, tag = "2")]
+    pub omitted: u64,
+}
+impl ::prost::Name for ListAlertsResponse {
+    const NAME: &'static str = "ListAlertsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListAlertsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListAlertsResponse".into()
+    }
+}
+/// One run of a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRun {
+    /// ID of the job's service.
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    /// Full name of the job's service.
+    #[prost(string, tag = "2")]
+    pub service_name: ::prost::alloc::string::String,
+    /// Name of the job's stack, if any.
+    #[prost(string, tag = "3")]
+    pub stack: ::prost::alloc::string::String,
+    /// Number of the run, starting at 1.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+    /// The state or result.
+    #[prost(enumeration = "JobRunState", tag = "5")]
+    pub state: i32,
+    /// When the run started.
+    #[prost(message, optional, tag = "6")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When the run ended. Unset while it is running.
+    #[prost(message, optional, tag = "7")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Number of tasks that must succeed.
+    #[prost(uint64, tag = "8")]
+    pub completions: u64,
+    /// Error of the run's first failed task. Empty if the run succeeded.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+}
+impl ::prost::Name for JobRun {
+    const NAME: &'static str = "JobRun";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.JobRun".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.JobRun".into()
+    }
+}
+/// Request for Alerts.ListJobRuns.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListJobRunsRequest {
+    /// The runs to return.
+    #[prost(message, optional, tag = "1")]
+    pub filter: ::core::option::Option<ArchiveFilter>,
+    /// Return only the runs that have an error.
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+}
+impl ::prost::Name for ListJobRunsRequest {
+    const NAME: &'static str = "ListJobRunsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListJobRunsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListJobRunsRequest".into()
+    }
+}
+/// Response of Alerts.ListJobRuns.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListJobRunsResponse {
+    /// The unfinished runs and then the finished runs, each newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<JobRun>,
+    /// Number of matching runs beyond the limit.
+    #[prost(uint64, tag = "2")]
+    pub omitted: u64,
+}
+impl ::prost::Name for ListJobRunsResponse {
+    const NAME: &'static str = "ListJobRunsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListJobRunsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListJobRunsResponse".into()
     }
 }
 /// The problem that an alert reports.
@@ -486,6 +806,10 @@ pub enum NotifierKind {
     Slack = 2,
     /// An ntfy topic.
     Ntfy = 3,
+    /// Email, sent through an SMTP server.
+    Email = 4,
+    /// An outside monitor. It gets no messages, only a periodic GET request while the cluster works.
+    Heartbeat = 5,
 }
 impl NotifierKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -498,6 +822,8 @@ impl NotifierKind {
             Self::Webhook => "NOTIFIER_KIND_WEBHOOK",
             Self::Slack => "NOTIFIER_KIND_SLACK",
             Self::Ntfy => "NOTIFIER_KIND_NTFY",
+            Self::Email => "NOTIFIER_KIND_EMAIL",
+            Self::Heartbeat => "NOTIFIER_KIND_HEARTBEAT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -507,6 +833,48 @@ impl NotifierKind {
             "NOTIFIER_KIND_WEBHOOK" => Some(Self::Webhook),
             "NOTIFIER_KIND_SLACK" => Some(Self::Slack),
             "NOTIFIER_KIND_NTFY" => Some(Self::Ntfy),
+            "NOTIFIER_KIND_EMAIL" => Some(Self::Email),
+            "NOTIFIER_KIND_HEARTBEAT" => Some(Self::Heartbeat),
+            _ => None,
+        }
+    }
+}
+/// The state of a job's run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum JobRunState {
+    Unspecified = 0,
+    /// The run has tasks that are waiting, running or being retried.
+    Running = 1,
+    /// All required tasks exited with code 0.
+    Succeeded = 2,
+    /// A task failed and is no longer retried.
+    Failed = 3,
+    /// The run was replaced, or its job was stopped or removed.
+    Canceled = 4,
+}
+impl JobRunState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "JOB_RUN_STATE_UNSPECIFIED",
+            Self::Running => "JOB_RUN_STATE_RUNNING",
+            Self::Succeeded => "JOB_RUN_STATE_SUCCEEDED",
+            Self::Failed => "JOB_RUN_STATE_FAILED",
+            Self::Canceled => "JOB_RUN_STATE_CANCELED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "JOB_RUN_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "JOB_RUN_STATE_RUNNING" => Some(Self::Running),
+            "JOB_RUN_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "JOB_RUN_STATE_FAILED" => Some(Self::Failed),
+            "JOB_RUN_STATE_CANCELED" => Some(Self::Canceled),
             _ => None,
         }
     }
@@ -668,6 +1036,66 @@ pub mod alerts_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Holds back the notifications about matching alerts and deploys for some time.
+        pub fn create_silence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSilenceRequest>,
+        ) -> crate::grpc::Reply<'_, super::CreateSilenceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Alerts/CreateSilence",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Ends a silence early. GetClusterStatus lists the silences.
+        pub fn remove_silence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveSilenceRequest>,
+        ) -> crate::grpc::Reply<'_, super::RemoveSilenceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Alerts/RemoveSilence",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the active alerts, and those that were resolved in the last seven days.
+        pub fn list_alerts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAlertsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListAlertsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Alerts/ListAlerts",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the runs of jobs in the last seven days, including those of removed jobs.
+        pub fn list_job_runs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListJobRunsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListJobRunsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Alerts/ListJobRuns",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -722,6 +1150,38 @@ pub mod alerts_server {
             request: tonic::Request<super::TestNotifierRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TestNotifierResponse>,
+            tonic::Status,
+        >;
+        /// Holds back the notifications about matching alerts and deploys for some time.
+        async fn create_silence(
+            &self,
+            request: tonic::Request<super::CreateSilenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSilenceResponse>,
+            tonic::Status,
+        >;
+        /// Ends a silence early. GetClusterStatus lists the silences.
+        async fn remove_silence(
+            &self,
+            request: tonic::Request<super::RemoveSilenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveSilenceResponse>,
+            tonic::Status,
+        >;
+        /// Lists the active alerts, and those that were resolved in the last seven days.
+        async fn list_alerts(
+            &self,
+            request: tonic::Request<super::ListAlertsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAlertsResponse>,
+            tonic::Status,
+        >;
+        /// Lists the runs of jobs in the last seven days, including those of removed jobs.
+        async fn list_job_runs(
+            &self,
+            request: tonic::Request<super::ListJobRunsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListJobRunsResponse>,
             tonic::Status,
         >;
     }
@@ -847,6 +1307,34 @@ pub mod alerts_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Alerts/CreateSilence" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::create_silence(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Alerts/RemoveSilence" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::remove_silence(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Alerts/ListAlerts" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_alerts(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Alerts/ListJobRuns" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_job_runs(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -897,6 +1385,14 @@ crate::grpc::wire_message!(RemoveNotifierRequest);
 crate::grpc::wire_message!(RemoveNotifierResponse);
 crate::grpc::wire_message!(TestNotifierRequest);
 crate::grpc::wire_message!(TestNotifierResponse);
+crate::grpc::wire_message!(CreateSilenceRequest);
+crate::grpc::wire_message!(CreateSilenceResponse);
+crate::grpc::wire_message!(RemoveSilenceRequest);
+crate::grpc::wire_message!(RemoveSilenceResponse);
+crate::grpc::wire_message!(ListAlertsRequest);
+crate::grpc::wire_message!(ListAlertsResponse);
+crate::grpc::wire_message!(ListJobRunsRequest);
+crate::grpc::wire_message!(ListJobRunsResponse);
 /// Where backups are stored. Each volume has its own restic repository below the location.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRepository {
@@ -11150,6 +11646,12 @@ pub struct GetClusterResponse {
     /// Up to 16 ready nodes that have not completed the last change of the encryption mode or keys.
     #[prost(message, repeated, tag = "8")]
     pub encryption_blockers: ::prost::alloc::vec::Vec<EncryptionBlocker>,
+    /// Name of the cluster in notifications.
+    #[prost(string, tag = "30")]
+    pub name: ::prost::alloc::string::String,
+    /// URL of the dashboard in notifications, if one is set.
+    #[prost(string, tag = "31")]
+    pub dashboard_url: ::prost::alloc::string::String,
 }
 impl ::prost::Name for GetClusterResponse {
     const NAME: &'static str = "GetClusterResponse";
@@ -11161,7 +11663,7 @@ impl ::prost::Name for GetClusterResponse {
         "/shoal.v1.GetClusterResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateClusterRequest {
     /// Heartbeat timeout after which a node is marked down. Unset fields of this request are left
     /// unchanged.
@@ -11183,6 +11685,12 @@ pub struct UpdateClusterRequest {
     /// Blocks or allows cloud metadata services. Blocking fails while any node would ignore it.
     #[prost(bool, optional, tag = "8")]
     pub block_cloud_metadata: ::core::option::Option<bool>,
+    /// Name of the cluster in notifications. Empty selects the name of the oldest manager.
+    #[prost(string, optional, tag = "30")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// URL of the dashboard, for links in notifications. Empty removes the links.
+    #[prost(string, optional, tag = "31")]
+    pub dashboard_url: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateClusterRequest {
     const NAME: &'static str = "UpdateClusterRequest";
@@ -25270,7 +25778,7 @@ crate::grpc::wire_message!(ReportVolumeStepResponse);
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 14, 15"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 14, 15, 30, 31"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -25308,6 +25816,10 @@ pub mod object {
         Alert(super::Alert),
         #[prost(message, tag = "15")]
         Notifier(super::NotifierRecord),
+        #[prost(message, tag = "30")]
+        PastAlert(super::PastAlertRecord),
+        #[prost(message, tag = "31")]
+        JobRun(super::JobRunRecord),
     }
 }
 impl ::prost::Name for Object {
@@ -25512,6 +26024,15 @@ pub struct ClusterState {
     /// Encryption of container traffic between nodes. Unset means off.
     #[prost(message, optional, tag = "15")]
     pub encryption: ::core::option::Option<ClusterEncryption>,
+    /// Name in notifications. Empty for the default.
+    #[prost(string, tag = "30")]
+    pub name: ::prost::alloc::string::String,
+    /// Base URL of the links in notifications.
+    #[prost(string, tag = "31")]
+    pub dashboard_url: ::prost::alloc::string::String,
+    /// Silences, oldest first. Expired silences are dropped when another is added.
+    #[prost(message, repeated, tag = "32")]
+    pub silences: ::prost::alloc::vec::Vec<Silence>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";
@@ -25606,6 +26127,9 @@ pub struct NotifierRecord {
     pub outbox: ::core::option::Option<Outbox>,
     #[prost(bool, tag = "7")]
     pub include_output: bool,
+    /// Filters, and the settings of the kind.
+    #[prost(message, optional, tag = "30")]
+    pub options: ::core::option::Option<NotifierOptions>,
 }
 impl ::prost::Name for NotifierRecord {
     const NAME: &'static str = "NotifierRecord";
@@ -25654,6 +26178,9 @@ pub struct Notification {
     /// Earliest time of delivery. Set for the end of an alert that keeps recurring.
     #[prost(message, optional, tag = "3")]
     pub not_before: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set instead of `alert` for the result of a deploy.
+    #[prost(message, optional, tag = "4")]
+    pub deploy: ::core::option::Option<DeployNotice>,
 }
 impl ::prost::Name for Notification {
     const NAME: &'static str = "Notification";
@@ -25663,6 +26190,73 @@ impl ::prost::Name for Notification {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Notification".into()
+    }
+}
+/// The result of a stack's deploy or rollback.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeployNotice {
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(bool, tag = "3")]
+    pub succeeded: bool,
+    /// One sentence that never quotes a command's output.
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
+    /// The reason for a failure, which may quote a command's output.
+    #[prost(string, tag = "5")]
+    pub detail: ::prost::alloc::string::String,
+    /// The user who started the deploy.
+    #[prost(string, tag = "6")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "7")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for DeployNotice {
+    const NAME: &'static str = "DeployNotice";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeployNotice".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeployNotice".into()
+    }
+}
+/// A resolved alert.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PastAlertRecord {
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "2")]
+    pub alert: ::core::option::Option<Alert>,
+}
+impl ::prost::Name for PastAlertRecord {
+    const NAME: &'static str = "PastAlertRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PastAlertRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PastAlertRecord".into()
+    }
+}
+/// A run of a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRunRecord {
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "2")]
+    pub run: ::core::option::Option<JobRun>,
+}
+impl ::prost::Name for JobRunRecord {
+    const NAME: &'static str = "JobRunRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.JobRunRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.JobRunRecord".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -25877,6 +26471,8 @@ pub enum ObjectKind {
     Volume = 10,
     Alert = 14,
     Notifier = 15,
+    PastAlert = 30,
+    JobRun = 31,
 }
 impl ObjectKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -25901,6 +26497,8 @@ impl ObjectKind {
             Self::Volume => "OBJECT_KIND_VOLUME",
             Self::Alert => "OBJECT_KIND_ALERT",
             Self::Notifier => "OBJECT_KIND_NOTIFIER",
+            Self::PastAlert => "OBJECT_KIND_PAST_ALERT",
+            Self::JobRun => "OBJECT_KIND_JOB_RUN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -25922,6 +26520,8 @@ impl ObjectKind {
             "OBJECT_KIND_VOLUME" => Some(Self::Volume),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),
             "OBJECT_KIND_NOTIFIER" => Some(Self::Notifier),
+            "OBJECT_KIND_PAST_ALERT" => Some(Self::PastAlert),
+            "OBJECT_KIND_JOB_RUN" => Some(Self::JobRun),
             _ => None,
         }
     }
