@@ -42,13 +42,27 @@ pub(crate) struct LogCursor {
     shown: Shown,
     /// Positions reached on the previous connection, up to which entries are replays.
     replayed: Shown,
+    /// When reading began, if only the last lines were requested.
+    tail_at: Option<Timestamp>,
+    /// Time before which a resumed stream has tasks that the tail left out.
+    omitted_before: Option<Timestamp>,
 }
 
 impl LogCursor {
+    /// Creates a cursor for a stream that starts with the last lines as of `tail_at`, if set.
+    pub(crate) fn new(tail_at: Option<Timestamp>) -> Self {
+        Self { tail_at, ..Self::default() }
+    }
+
     /// Classifies a received entry and records it as shown.
     pub(crate) fn observe(&mut self, entry: &LogEntry) -> EntryPosition {
         let Some(time) = entry.time else { return EntryPosition::Next };
         let order = |time: &Timestamp| (time.seconds, time.nanos);
+        if self.omitted_before.is_some_and(|start| order(&time) < order(&start))
+            && !self.shown.contains_key(&entry.task_id)
+        {
+            return EntryPosition::Shown;
+        }
         let mut position = EntryPosition::Next;
         if let Some((last, count)) = self.replayed.get_mut(&entry.task_id) {
             match order(&time).cmp(&order(last)) {
@@ -80,7 +94,12 @@ impl LogCursor {
     pub(crate) fn reconnect(&mut self) -> Option<Timestamp> {
         self.replayed = self.shown.clone();
         let times = self.shown.values().map(|(time, _)| *time);
-        times.min_by_key(|time| (time.seconds, time.nanos))
+        let order = |time: &Timestamp| (time.seconds, time.nanos);
+        // The newest entry limits the effect of a local clock that is ahead.
+        let bounds = self.tail_at.zip(times.clone().max_by_key(order));
+        self.omitted_before =
+            bounds.map(|(start, newest)| std::cmp::min_by_key(start, newest, order));
+        times.min_by_key(order)
     }
 }
 
@@ -137,6 +156,16 @@ mod tests {
             line: line.as_bytes().to_vec(),
             ..LogEntry::default()
         }
+    }
+
+    #[test]
+    fn reconnect_does_not_add_the_tasks_that_the_tail_left_out() {
+        let mut cursor = LogCursor::new(Some(Timestamp { seconds: 10, nanos: 0 }));
+        cursor.observe(&entry("quiet", 1, "a"));
+        cursor.observe(&entry("last run", 9, "b"));
+        cursor.reconnect();
+        assert_eq!(cursor.observe(&entry("old run", 5, "c")), EntryPosition::Shown);
+        assert_eq!(cursor.observe(&entry("new run", 11, "d")), EntryPosition::Next);
     }
 
     #[test]

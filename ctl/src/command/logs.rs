@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
+use std::time::SystemTime;
 
 use clap::Args;
 use shoal_proto::Timestamp;
+use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
     ListServicesRequest, LogEntry, LogOptions, LogStream, LogsRequest, ServiceSpec,
 };
@@ -109,7 +111,7 @@ pub(super) async fn show(
     });
     let details = if args.details { details(client, &request).await? } else { Details::default() };
     let mut entries = client.control.logs(request.clone()).await?.into_inner();
-    let mut resume = LogCursor::default();
+    let mut resume = LogCursor::new((args.tail >= 0).then(|| timestamp(SystemTime::now())));
     let mut code = ExitCode::SUCCESS;
     loop {
         let entry = tokio::select! {
