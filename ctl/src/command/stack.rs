@@ -19,8 +19,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    ListServicesRequest, ListStacksRequest, ListTasksRequest, LogsRequest,
-    ReleaseReservationsRequest, RemoveStackRequest, RunState, StackSummary, WatchRequest,
+    ListServicesRequest, ListStackRevisionsRequest, ListStacksRequest, ListTasksRequest,
+    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RunState, StackSummary,
+    WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -31,6 +32,7 @@ use super::{ListArgs, service};
 use crate::cli::suggest;
 use crate::client::Client;
 use crate::ui::batch_errors::Batch;
+use crate::ui::confirm::accept;
 use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
@@ -113,7 +115,7 @@ pub(crate) enum Command {
         /// Also delete the volumes that the stacks created, including their data, on all nodes
         #[arg(short, long, conflicts_with = "detach")]
         volumes: bool,
-        /// Do not prompt before deleting volumes
+        /// Do not prompt before deleting volumes, or a stack that was last edited in the dashboard
         #[arg(short, long)]
         force: bool,
     },
@@ -258,6 +260,26 @@ async fn note_missing_stack(client: &mut Client, stack: &str, error: &anyhow::Er
     }
 }
 
+/// Requires consent if the cluster may have the only copy of the stack's compose files.
+async fn confirm_source_loss(client: &mut Client, stack: &str) -> anyhow::Result<()> {
+    let request = ListStackRevisionsRequest { stack: stack.to_owned(), limit: 1 };
+    let revisions = match client.stacks.list_stack_revisions(request).await {
+        Err(status) if status.code() == Code::NotFound => return Ok(()),
+        listed => listed?.into_inner().revisions,
+    };
+    if !revisions.iter().any(|latest| latest.uploaded) {
+        return Ok(());
+    }
+    output::note(format!(
+        "Stack {stack} was last edited in the dashboard. Removing it deletes its compose files and \
+         variables, including any passwords for its volumes."
+    ));
+    output::note(format!(
+        "To keep them, run \"ctl stack export {stack} DIR\" first, or \"ctl stack stop {stack}\" instead."
+    ));
+    accept(&format!("remove stack {stack}"), false)
+}
+
 async fn rm(
     client: &mut Client,
     stacks: Vec<String>,
@@ -267,6 +289,9 @@ async fn rm(
 ) -> anyhow::Result<ExitCode> {
     let mut outcome = Batch::new();
     for stack in stacks {
+        if !force && outcome.value(confirm_source_loss(client, &stack).await).is_none() {
+            continue;
+        }
         let volumes = match volumes {
             true => Some(StackVolumes::load(client, &stack).await?),
             false => None,

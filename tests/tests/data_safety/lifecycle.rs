@@ -29,7 +29,8 @@ fn stopped_stack_keeps_replicas_data_and_logs_across_a_reboot() {
     assert_mentions(&ctl(m1, "service scale t_web=3"), &["is stopped"]);
     assert_eq!(m1.running("t").len(), 0);
 
-    ctl(m1, "stack start t");
+    ctl(m1, "stack start -d t");
+    ctl(m1, "stack restart t");
     assert_eq!(m1.running("t").len(), 4);
     ctl(m1, "service stop t_db");
     assert!(ctl(m1, "stack logs t").stdout.contains("earlier"));

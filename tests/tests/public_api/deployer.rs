@@ -131,6 +131,7 @@ fn cannot_leave_its_stack(ci: &TokenUser<'_>, project: &str) {
         ("service logs shop_bank_db", foreign),
         ("service scale shop_bank_db=0", foreign),
         ("stack rm shop_bank", foreign),
+        ("stack stop shop_bank", foreign),
         ("exec --privileged shop_web true", "grant host"),
         ("tag shop-web busybox", "grant image=busybox"),
         ("service update --network-add shop_bank_default shop_web", "grant network="),

@@ -86,10 +86,17 @@ fn deploys_name_the_changes_that_they_undo() {
     let edit = "token:ann changed environment.MODE, x-shoal-ingress[new.test] of service shop_web \
                 in the dashboard's editor";
     expect("stack ls", &[edit]);
+    let refusal = manager.expect_exit(1, &["stack", "rm", "shop"]).stderr;
+    assert!(refusal.contains("dashboard") && refusal.contains("--force"), "{refusal}");
     expect("stack rollback --dry-run shop", &["this rollback undoes", edit]);
     expect("stack plan --reveal", &[edit, "environment.MODE: new -> old"]);
     expect("stack deploy -d", &["warning: this deploy undoes", edit]);
     assert!(!expect("stack ls", &[]).contains("DRIFT"));
+
+    expect("stack stop -d shop", &["Stopping service shop_web"]);
+    expect("stack plan", &["state: stopped -> started"]);
+    expect("stack rollback -d shop", &[]);
+    assert!(!expect("service ls", &[]).contains("stopped"));
 
     assert_eq!(manager.must(&["complete", "token", "revoke", ""]), "ann\nci\n");
     let join = manager.must(&["cluster", "join-token", "worker"]);

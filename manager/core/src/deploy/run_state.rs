@@ -7,7 +7,7 @@ use shoal_proto::{Feature, ServiceId};
 
 use crate::clock_random::Context;
 use crate::orchestrator::retry_now;
-use crate::orchestrator::run_state::{dependencies, with_state};
+use crate::orchestrator::run_state::{dependencies, incomplete_dependency, with_state};
 use crate::store::{Changes, Service, Store};
 use crate::upgrade::cluster_protocol;
 
@@ -26,6 +26,12 @@ pub enum RunStateError {
          work; finish the update, or run \"ctl service rollback {0}\""
     )]
     UnfinishedUpdate(String),
+    /// The first service would wait for the second, a one-shot that has failed or is still running.
+    #[error(
+        "cannot restart: service {0} would not start again until {1} has completed; see \"ctl \
+         service ps {1}\", then deploy a fix or roll back"
+    )]
+    IncompleteDependency(String, String),
 }
 
 /// Records the changes that put `services` in `state`, together with the services that cannot be
@@ -49,6 +55,11 @@ pub fn set_run_state<'a>(
         let (name, stack) = (&service.spec.name, service.stack.and_then(|id| store.stack(id)));
         if service.removing || stack.is_some_and(|stack| stack.removing) {
             return Err(RunStateError::Removing(name.clone()));
+        }
+        if state == RunState::Restarting
+            && let Some(other) = incomplete_dependency(store, service)
+        {
+            return Err(RunStateError::IncompleteDependency(name.clone(), other.to_owned()));
         }
         match state {
             RunState::Restarting if runs_old_spec(store, service) => {
@@ -122,7 +133,9 @@ fn stop_warnings(store: &Store, service: &Service) -> Vec<String> {
              \"ctl service rollback {name}\""
         )
     });
-    lost.chain(unfinished).collect()
+    let blocked = incomplete_dependency(store, service)
+        .map(|other| format!("{name} will not start again until {other} has completed"));
+    lost.chain(unfinished).chain(blocked).collect()
 }
 
 /// Returns the warning for a change to the service `id` if it is stopped.

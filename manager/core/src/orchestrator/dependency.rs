@@ -65,7 +65,7 @@ fn first_unmet(store: &Store, service: &Service) -> Option<String> {
     })
 }
 
-fn is_met(store: &Store, dependency: &Dependency) -> bool {
+pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
     let Some(other) = store.service_by_name(&dependency.service) else {
         return !dependency.required;
     };

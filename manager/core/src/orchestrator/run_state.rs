@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::{RunState, TaskState};
+use shoal_proto::v1::{DependencyCondition, RunState, TaskState};
 
 use super::restart::is_done;
 use super::{counts, dependency, stop};
@@ -67,6 +67,16 @@ pub(super) fn remaining<'a>(
     service: &Service,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
     store.service_tasks(service.id).filter(|task| task.holds_resources() && !store.is_lost(task))
+}
+
+/// Returns a one-shot that a running service depends on and that has not completed, such as a failed
+/// migration. Once stopped, the service would wait for it.
+pub(crate) fn incomplete_dependency<'a>(store: &Store, service: &'a Service) -> Option<&'a str> {
+    remaining(store, service).find(|task| task.state() == TaskState::Running)?;
+    let incomplete = service.spec.depends_on.iter().find(|one| {
+        one.condition() == DependencyCondition::Completed && !dependency::is_met(store, one)
+    });
+    incomplete.map(|one| one.service.as_str())
 }
 
 /// Takes the next step for the stopped services among `services`, which are those of one stack.

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::{PlanStackResponse, StackPlan, StackSource, TaskPlan, TaskState};
+use shoal_proto::v1::{
+    DiffAction, FieldDiff, ObjectDiff, PlanStackResponse, StackPlan, StackSource, TaskPlan,
+    TaskState,
+};
 
 use super::{applied, diff, drift, snapshot};
 use crate::allocator::Allocator;
@@ -67,6 +70,7 @@ pub fn plan(
     let mut services: Vec<Arc<Service>> =
         summary.stack.into_iter().flat_map(|id| next.stack_services(id)).cloned().collect();
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    add_starts(store, &services, &mut plan.changes);
     let changed = services.iter().filter(|new| store.service(new.id) != Some(*new));
     let desired: u64 = changed.clone().map(|one| orchestrator::counts(&next, one).desired).sum();
     if desired > MAX_SIMULATED_TASKS {
@@ -80,6 +84,29 @@ pub fn plan(
         Some((volume.name.clone(), next.volume_by_name(&volume.name)?.node?.to_string()))
     });
     Ok(PlanStackResponse { plan: Some(plan), volume_nodes: volume_nodes.collect() })
+}
+
+/// Lists the stopped services that start as changed. Their state is not part of a snapshot.
+fn add_starts(before: &Store, services: &[Arc<Service>], changes: &mut Vec<ObjectDiff>) {
+    for service in services.iter().filter(|service| !service.is_stopped()) {
+        if !before.service(service.id).is_some_and(|old| old.is_stopped()) {
+            continue;
+        }
+        let field = FieldDiff {
+            path: "state".to_owned(),
+            before: Some("stopped".to_owned()),
+            after: Some("started".to_owned()),
+            ..FieldDiff::default()
+        };
+        let (kind, name) = ("service".to_owned(), service.spec.name.clone());
+        match changes.iter_mut().find(|one| one.kind == kind && one.name == name) {
+            Some(change) => change.fields.push(field),
+            None => {
+                let action = DiffAction::Update.into();
+                changes.push(ObjectDiff { kind, name, action, fields: vec![field] });
+            }
+        }
+    }
 }
 
 /// Brings the tasks of `services` to their end state. Returns a warning for each preempted task.

@@ -153,4 +153,11 @@ export async function restart(ui: Dashboard) {
     await ui.confirm(action);
     await ui.page.locator(`[href="${task}"]`).waitFor({ state: "detached" });
   }
+  await ui.visit("/stacks/queue");
+  await ui.button("Stop").click();
+  await ui.confirm("Stop");
+  await ui.sees("Stopped", ui.row("worker"));
+  await ui.button("Start").click();
+  await ui.confirm("Start");
+  await ui.sees("Running", ui.row("worker"));
 }

@@ -114,13 +114,22 @@ fn completed_one_shot_is_not_rerun_but_still_orders_its_neighbors() {
         spec.services.extend(stack_spec("app", &["once"]).services);
         let on_db = declared(&mut spec, "web").depends_on.clone();
         let once = declared(&mut spec, "once");
-        (once.mode, once.depends_on) = (mode, on_db);
+        (once.mode, once.depends_on, once.update) = (mode, on_db, None);
         let restart = once.task.get_or_insert_default().restart.get_or_insert_default();
         restart.set_condition(RestartCondition::None);
         let dependency = &mut declared(&mut spec, "web").depends_on[0];
         dependency.service = "app_once".to_owned();
         dependency.set_condition(DependencyCondition::Completed);
-        assert_eq!(run(&mut deployed(&spec), ALL, Restarting), ["-web", "-db", "+db", "+web"]);
+        let mut leader = deployed(&spec);
+        assert_eq!(run(&mut leader, ALL, Restarting), ["-web", "-db", "+db", "+web"]);
+
+        set_image(&mut spec, "once", "app:2");
+        leader.deploy(&spec);
+        while leader.pass().0 {}
+        leader.fail("app_once.1");
+        let refusal = RunStateError::IncompleteDependency("app_web".into(), "app_once".into());
+        assert_eq!(set(&mut leader, ALL, Restarting), Err(refusal));
+        assert!(set(&mut leader, ALL, Stopped).unwrap().warnings[0].contains("app_once"));
     }
 }
 
@@ -130,8 +139,9 @@ fn global_service_and_interrupted_job_resume_but_missed_runs_do_not() {
     declared(&mut spec, "global").mode =
         Some(ServiceMode { mode: Some(Mode::Global(GlobalMode {})) });
     declared(&mut spec, "job").mode = job();
+    declared(&mut spec, "job").update = None;
     let cron = declared(&mut spec, "once");
-    cron.mode = job();
+    (cron.mode, cron.update) = (job(), None);
     cron.schedule = Some(Schedule { cron: "@hourly".to_owned(), ..Schedule::default() });
     let mut leader = deployed(&spec);
     assert_eq!(run(&mut leader, ALL, Stopped), ["-global -job"]);
