@@ -71,10 +71,11 @@ pub(crate) fn project_name(
     let name =
         names.find_map(|name| Some(normalize_project_name(&name)).filter(|it| !it.is_empty()));
     if name.is_none() {
-        log.error(
-            place,
-            "cannot derive a stack name from the directory name; specify one explicitly",
-        );
+        let rule = match options.default_name {
+            "" => "the stack has no name; specify one, or add a top-level \"name:\"",
+            _ => "cannot derive a stack name from the directory name; specify one explicitly",
+        };
+        log.error(place, rule);
     }
     check_length(&name?, place, log)
 }

@@ -10,6 +10,7 @@ pub mod id;
 pub mod json;
 pub(crate) mod redacted_debug;
 mod reservations;
+mod stack_source;
 pub(crate) mod task_state;
 pub mod time;
 pub mod unknown_fields;

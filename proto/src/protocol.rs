@@ -27,6 +27,8 @@ pub enum Feature {
     NotifierOptions,
     /// Resolved alerts and the runs of jobs are stored.
     Archive,
+    /// Revisions store env files and mounted files, and tasks merge project files into volumes.
+    ProjectFiles,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -55,6 +57,7 @@ impl Feature {
             | Self::LogRetention
             | Self::NotifierOptions
             | Self::Archive
+            | Self::ProjectFiles
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails

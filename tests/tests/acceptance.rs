@@ -16,6 +16,7 @@ mod peer_crash;
 mod platforms;
 mod postgres_recovery;
 mod postgres_rollback;
+mod project_files;
 mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;

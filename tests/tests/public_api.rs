@@ -7,6 +7,7 @@ mod deployer;
 mod grants;
 pub(crate) mod guide;
 mod port_forward;
+pub(crate) mod project_files;
 mod remote_ctl;
 mod requests;
 mod roles;

@@ -14,6 +14,7 @@ mod stop;
 mod storage_reuse;
 mod template;
 mod volume_claims;
+mod volume_files;
 mod volumes_from;
 mod worker;
 

@@ -9,6 +9,7 @@ mod external_mount;
 mod identity;
 mod mount_args;
 mod options;
+mod project_files;
 mod records;
 mod references;
 mod staging;

@@ -15,6 +15,7 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::Client;
 
+use crate::stored_source::fingerprint;
 use crate::{DeployError, ProjectSource};
 pub use job::{BuildContext, Job, SshSocket, jobs};
 pub use schedule::{BuildError, ProgressSender, run};
@@ -44,7 +45,9 @@ pub async fn plan<S: ProjectSource>(
         return Ok(Vec::new());
     }
     let mut builds = Vec::new();
-    for build in &stack.builds {
+    for build in
+        stack.builds.iter().filter(|one| source.pinned_image(one, &fingerprint(one)).is_none())
+    {
         if policy == BuildPolicy::Always
             || !build.only_missing
             || !image_exists(client, source, build).await
@@ -167,6 +170,16 @@ pub fn pin(stack: &mut Stack, tags: &[String], results: &[BuildDone]) {
             task.set_image_origin(ImageOrigin::Local);
         }
     }
+}
+
+/// Pins the images that `source` names instead of building them.
+pub(crate) fn pin_unbuilt(source: &impl ProjectSource, stack: &mut Stack) {
+    let pinned = stack.builds.iter().filter_map(|build| {
+        let digest = source.pinned_image(build, &fingerprint(build))?.to_owned();
+        Some((build.spec.tags.first()?.clone(), BuildDone { digest, ..BuildDone::default() }))
+    });
+    let (tags, results): (Vec<_>, Vec<_>) = pinned.unzip();
+    pin(stack, &tags, &results);
 }
 
 #[cfg(test)]

@@ -24,6 +24,12 @@ pub enum DeployError {
         /// The name as given.
         name: String,
     },
+    /// The caller chose to keep or overwrite a path that no service mounts.
+    #[error("no service mounts {path:?}; expected a path relative to the project directory")]
+    NotMounted {
+        /// The path as given.
+        path: String,
+    },
     /// `COMPOSE_PARALLEL_LIMIT` is not an integer.
     #[error("COMPOSE_PARALLEL_LIMIT is {0:?}; expected a number")]
     InvalidParallelLimit(String),

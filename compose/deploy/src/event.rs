@@ -21,6 +21,32 @@ pub enum Event {
         /// The absolute path.
         path: String,
     },
+    /// A stored path was deleted from a copy of the project, but is still mounted.
+    PathOmitted {
+        /// The absolute path.
+        path: String,
+    },
+    /// Changes to a path in a volume can be neither detected nor delivered.
+    PathUntracked {
+        /// The absolute path.
+        path: String,
+        /// The cause.
+        reason: String,
+    },
+    /// Tasks will write changed project files to a volume.
+    FilesChanged {
+        /// The list of files.
+        files: String,
+        /// The volume's name.
+        volume: String,
+    },
+    /// Tasks will delete files from a volume, or overwrite a task's changes.
+    FilesDiscarded {
+        /// The list of files.
+        files: String,
+        /// The volume's name.
+        volume: String,
+    },
     /// A project path is being copied into a new volume.
     Seeding {
         /// The absolute path.
@@ -92,7 +118,7 @@ pub enum MountNotice {
     PinnedToData,
     /// Project paths are copied.
     Copied,
-    /// Writable project paths are stored in volumes, which were filled once.
+    /// Writable project paths are stored in volumes.
     InVolume,
     /// Large read-only project paths are copied to volumes, which pin their services.
     CopiedToVolume,
@@ -116,11 +142,7 @@ impl MountNotice {
                 "Copied to the nodes: {list}; changes need another deploy, unless the mount has \
                  x-shoal-live"
             ),
-            Self::InVolume => write!(
-                f,
-                "Stored in the cluster: {list}; later local changes are not copied while \
-                 any service can write to the path"
-            ),
+            Self::InVolume => write!(f, "Stored in the cluster: {list}"),
             Self::CopiedToVolume => write!(f, "Too large for all nodes, so copied to one: {list}"),
             Self::KeptOnNode => {
                 write!(f, "Using the existing data on its node instead of the local files: {list}")
@@ -143,6 +165,7 @@ impl Event {
         match self {
             Self::Mounts { notice, .. } => matches!(notice, MountNotice::WritableCopy),
             Self::Seeding { .. }
+            | Self::FilesChanged { .. }
             | Self::LocalImageKept { .. }
             | Self::PullingPrivateImage { .. } => false,
             _ => true,
@@ -161,6 +184,21 @@ impl fmt::Display for Event {
             }
             Self::PathDeleted { path } => {
                 write!(f, "warning: {path} no longer exists and will be created empty")
+            }
+            Self::PathOmitted { path } => write!(
+                f,
+                "warning: {path} is mounted but not in the project, so it keeps its deployed files"
+            ),
+            Self::PathUntracked { path, reason } => write!(
+                f,
+                "warning: cannot deliver changes to {path}: {reason}; add \":ro\" to the mount if \
+                 services only read it"
+            ),
+            Self::FilesChanged { files, volume } => {
+                write!(f, "Changed files for volume {volume}: {files}")
+            }
+            Self::FilesDiscarded { files, volume } => {
+                write!(f, "warning: the deploy discards the copy of {files} in volume {volume}")
             }
             Self::Seeding { path, volume } => write!(f, "Copying {path} to volume {volume}"),
             Self::MountsUnchecked { node } => write!(

@@ -31,6 +31,8 @@ pub use event::{Event, EventSink, MountNotice};
 pub use project::{load, read_files};
 pub use project_mounts::tree_digest;
 pub use project_source::{
-    ArchiveWriter, CredentialLookup, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError,
+    ArchiveWriter, CredentialLookup, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError,
+    TreeError,
 };
+pub use stored_source::{absolute, relative, shorten_paths};
 pub use submit::{DeployOptions, DeployState, credentials_to_send, deploy, plan};

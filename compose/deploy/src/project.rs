@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use shoal_compose::{Diagnostic, Errors, PayloadFile, Stack};
 
-use crate::stored_source::{payload_key, relative};
+use crate::stored_source::{payload_key, relative, variables};
 use crate::{DeployError, ProjectSource, project_mounts};
 
 /// Parses the project's compose files. `name` overrides the project's name.
@@ -13,8 +13,11 @@ use crate::{DeployError, ProjectSource, project_mounts};
 /// Returns [`DeployError::InvalidProject`] if the files are invalid or use unsupported features.
 pub fn load(source: &impl ProjectSource, name: Option<&str>) -> Result<Stack, DeployError> {
     let read = |path: &str| source.read_text(path);
-    shoal_compose::load_stack(source.compose_files(), &source.load_options(name), &read)
-        .map_err(|errors| DeployError::InvalidProject { errors })
+    let mut stack =
+        shoal_compose::load_stack(source.compose_files(), &source.load_options(name), &read)
+            .map_err(|errors| DeployError::InvalidProject { errors })?;
+    stack.warnings.extend(variables::hidden_values(source));
+    Ok(stack)
 }
 
 /// Reads file-based secrets and configs into `stack`, and checks that mounted project files exist.

@@ -5,6 +5,7 @@
 //! is not a node, [`remote`] moves the paths that cannot be copied into volumes.
 
 mod changes;
+mod merge;
 mod plan;
 mod remote;
 mod rewrite;
@@ -12,6 +13,7 @@ mod seed;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod volume_files;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -27,10 +29,11 @@ use shoal_proto::v1::{
 };
 use shoal_rpc::client::Client;
 
-use crate::stored_source::{hex, relative};
+use crate::stored_source::{below, hex, relative};
 use crate::{DeployError, DeployState, Event, EventSink, ProjectSource, TreeError};
 use changes::MountChanges;
 pub(crate) use changes::list_changes;
+pub(crate) use merge::Merges;
 use plan::{Delivery, Location};
 use seed::Seed;
 
@@ -102,6 +105,8 @@ pub(crate) struct Cluster<'a> {
     previous: &'a [SourceMount],
     /// Whether to leave the data in a node's checkout behind.
     relocates: bool,
+    /// Whether the nodes can deliver changed files to volumes.
+    delivers_files: bool,
 }
 
 impl<'a> Cluster<'a> {
@@ -114,6 +119,7 @@ impl<'a> Cluster<'a> {
             records: state.stack.volumes.clone(),
             previous: state.stack.source.as_ref().map_or(&[], |source| &source.mounts),
             relocates,
+            delivers_files: state.stack.delivers_files,
         }
     }
 
@@ -133,6 +139,8 @@ pub(crate) struct ResolvedMounts {
     pub(crate) delivered: Vec<SourceMount>,
     /// The volumes to fill before the deploy.
     pub(crate) seeds: Vec<Seed>,
+    /// The changed files to check before the deploy.
+    pub(crate) merges: Merges,
     /// See [`deleted_paths`].
     deleted: Vec<ClusterVolume>,
 }
@@ -188,9 +196,13 @@ fn deliver(
     cluster: &Cluster<'_>,
 ) -> Result<ResolvedMounts, DeployError> {
     let (mut plan, mut errors) = (plan::plan(source, stack, cluster), Errors::default());
+    // These paths start empty on each node, and receive no files.
+    let per_node = plan.iter().filter(|(_, delivery)| matches!(delivery, Delivery::EachNode));
+    let per_node: Vec<String> = per_node.map(|(path, _)| path.path.clone()).collect();
     let seeds = remote::store_paths(source, stack, cluster, &mut plan)
         .map_err(|errors| DeployError::InvalidProject { errors })?;
-    let notices = summary::summarize(&stack.spec, &plan, cluster);
+    let mut merges = Merges::default();
+    let mut notices = summary::summarize(&stack.spec, &plan, cluster);
     let mut delivered = Vec::new();
     for (path, delivery) in plan {
         let mut record = SourceMount {
@@ -202,8 +214,18 @@ fn deliver(
             ..SourceMount::default()
         };
         let mut files = None;
+        let is_inherited = matches!(delivery, Delivery::Inherited(_));
+        let old = cluster.previous.iter().find(|old| old.path == record.path);
+        if is_inherited
+            && source.inherited(&path.path).is_some()
+            && old.is_some_and(|old| !old.stored_digest.is_empty())
+        {
+            notices.push(Event::PathOmitted { path: path.path.clone() });
+        }
         match (delivery, &cluster.home) {
-            (Delivery::Copy(tree), _) => (record.digest, files) = (tree_digest(&tree), Some(tree)),
+            (Delivery::Copy(tree), _) => {
+                (record.digest, files) = (tree_digest(&tree), Some(tree.encode_to_vec()))
+            }
             (Delivery::Direct(_), Some(home)) => {
                 record.digest = job_input_digest(source, stack, &path).unwrap_or_default();
                 (record.host_path, record.node_id) = (path.path.clone(), home.id.clone());
@@ -212,21 +234,25 @@ fn deliver(
             (Delivery::EachNode | Delivery::Direct(None), _) => {
                 record.host_path.clone_from(&path.path)
             }
-            (Delivery::Stored(Location::Host { path, node_id }), _) => {
-                (record.host_path, record.node_id) = (path, node_id)
+            (Delivery::Stored(Location::Host { path: host_path, node_id }), _) => {
+                (record.host_path, record.node_id) = (host_path, node_id);
+                merges.add_host_path(source, stack, &path, old);
             }
-            (
-                Delivery::Stored(
-                    Location::Volume { name, subpath } | Location::Snapshot { name, subpath },
-                ),
-                _,
-            ) => (record.volume, record.subpath) = (name, subpath),
+            (Delivery::Stored(Location::Volume { name, subpath }), _) => {
+                (record.volume, record.subpath) = (name, subpath);
+                if !per_node.iter().any(|outer| below(outer, &path.path).is_some()) {
+                    files = merges.add(source, stack, cluster, &path, &mut record, &mut notices);
+                }
+            }
+            (Delivery::Stored(Location::Snapshot { name, subpath }), _) => {
+                (record.volume, record.subpath) = (name, subpath)
+            }
             (Delivery::Inherited(old), _) => {
                 let SourceMount { service, target, read_only, .. } = record;
                 record = SourceMount { service, target, read_only, ..*old };
             }
         }
-        rewrite::apply(&mut stack.spec, &path, &record, files.as_ref());
+        rewrite::apply(&mut stack.spec, &path, &record, files);
         delivered.push(record);
     }
     if !errors.as_slice().is_empty() {
@@ -238,7 +264,7 @@ fn deliver(
     if size > MAX_TOTAL_BYTES {
         return Err(DeployError::MountsTooLarge { size: size >> 20, max: MAX_TOTAL_BYTES >> 20 });
     }
-    Ok(ResolvedMounts { notices, delivered, seeds, deleted: Vec::new() })
+    Ok(ResolvedMounts { notices, delivered, seeds, merges, deleted: Vec::new() })
 }
 
 /// Returns a tree's SHA-256 digest. Timestamps are excluded so that a fresh checkout has the same

@@ -1,5 +1,6 @@
 //! The interface between a deploy and the storage that holds the project.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::SystemTime;
 
@@ -21,6 +22,9 @@ pub type CredentialLookup<'a> = &'a (dyn Fn(&str) -> Option<RegistryAuth> + Sync
 /// Writes a tar archive. May block.
 pub type ArchiveWriter = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;
 
+/// Receives the relative path, the mode, the size in bytes and the contents of a regular file.
+pub type FileVisitor<'a> = &'a mut dyn FnMut(&str, u32, u64, &mut dyn io::Read) -> io::Result<()>;
+
 /// Provides a project's files, variables, registry credentials and build contexts.
 ///
 /// Paths come from the compose files and may point anywhere. An implementation that serves an
@@ -34,6 +38,20 @@ pub trait ProjectSource: Sync {
 
     /// Returns the variables, profiles and project directory. `name` overrides the project's name.
     fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a>;
+
+    /// Returns the files that supplied variables, with absolute paths. Later files take precedence.
+    fn env_files(&self) -> Vec<SourceFile>;
+
+    /// Returns the saved variables that override the env files, if this is a copy of a stored
+    /// project: an upload or an export.
+    fn overrides(&self) -> Option<&BTreeMap<String, String>> {
+        None
+    }
+
+    /// Returns the digest of the image to use instead of running the build with this fingerprint.
+    fn pinned_image(&self, _build: &ServiceBuild, _fingerprint: &str) -> Option<&str> {
+        None
+    }
 
     /// Reads a text file that a compose file refers to, such as an include or an env file.
     ///
@@ -71,6 +89,12 @@ pub trait ProjectSource: Sync {
     /// # Errors
     /// Fails if `path` cannot be opened.
     fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter>;
+
+    /// Visits the file `path`, whose relative path is empty, or the regular files below it.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or `visit` fails.
+    fn visit_files(&self, stack: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()>;
 
     /// Returns the source of the deployed stack if this project omits `path` to leave it unchanged.
     fn inherited(&self, _path: &str) -> Option<&StackSource> {

@@ -1,14 +1,17 @@
 //! Captures the source that is stored with a revision, from which an upload can deploy it again.
 //!
-//! It has the text files and variables that the project used. Secrets, configs, mounts and images
-//! are already in the cluster, so it only names them.
+//! It has the text files, the [`variables`] that no file supplies, and small [`mounted`] files.
+//! Secrets, large paths and images are already in the cluster, so it only names them.
+
+pub(crate) mod mounted;
+pub(crate) mod variables;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use prost::Message;
 use sha2::{Digest, Sha256};
-use shoal_compose::{ServiceBuild, Stack, clean_path, dotenv};
+use shoal_compose::{ServiceBuild, SourceFile, Stack, clean_path};
 use shoal_proto::v1::{
     BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource,
 };
@@ -21,7 +24,12 @@ pub(crate) const ENV_FILE: &str = ".env";
 pub(crate) const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
 
 /// Returns the source of `stack` without its mounts. Only built images may be pinned so far.
-pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource {
+/// Unless `is_complete`, it has only what release 0.1 stores.
+pub(crate) fn capture(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    is_complete: bool,
+) -> StackSource {
     let dir = source.load_options(None).working_dir;
     let payload_files = stack.files.iter().filter_map(|file| {
         Some((payload_key(stack.spec.payloads.get(file.payload)?), relative(dir, &file.path)))
@@ -30,8 +38,13 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
         fingerprint: fingerprint(build),
         digest: built_digest(stack, build).unwrap_or_default().to_owned(),
     });
+    let project = project(source, stack, is_complete);
+    let mut file_variables = stack.used_variables();
+    file_variables.retain(|name, _| is_complete && !project.variables.contains_key(name));
     StackSource {
-        project: Some(project(source, stack)),
+        project: Some(project),
+        file_variables,
+        mounted_files: Vec::new(),
         directory: dir.to_owned(),
         payload_files: payload_files.collect(),
         mounts: Vec::new(),
@@ -40,7 +53,7 @@ pub(crate) fn capture(source: &impl ProjectSource, stack: &Stack) -> StackSource
     }
 }
 
-fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
+fn project(source: &impl ProjectSource, stack: &Stack, is_complete: bool) -> ComposeProject {
     let options = source.load_options(None);
     let texts =
         stack.texts.iter().map(|(path, text)| (relative(options.working_dir, path), text.clone()));
@@ -59,7 +72,15 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
         texts.insert(name.clone(), file.text.to_string());
         compose_files.push(name);
     }
-    let variables = variables(stack, options.environment, &texts);
+    let mut sources = source.env_files();
+    let name = |file: &SourceFile| relative(options.working_dir, &file.path);
+    sources.retain(|file| is_complete || name(file) == ENV_FILE && texts.contains_key(ENV_FILE));
+    texts.extend(sources.iter().map(|file| (name(file), file.text.to_string())));
+    let mut env_files: Vec<String> = sources.iter().map(name).collect();
+    if env_files == [ENV_FILE] {
+        env_files.clear();
+    }
+    let (variables, profiles) = variables::to_store(source, stack, &sources, &texts);
     let files = texts.into_iter().map(|(path, text)| ProjectFile {
         path,
         content: text.into_bytes(),
@@ -69,30 +90,7 @@ fn project(source: &impl ProjectSource, stack: &Stack) -> ComposeProject {
     files.sort_by_key(|file| {
         compose_files.iter().position(|name| *name == file.path).unwrap_or(usize::MAX)
     });
-    ComposeProject { compose_files, files, variables, profiles: options.profiles.to_vec() }
-}
-
-/// Returns the variables with which `texts` load to the same stack.
-fn variables(
-    stack: &Stack,
-    environment: &BTreeMap<String, String>,
-    texts: &BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
-    let mut used = stack.used_variables();
-    if texts.values().chain(used.values()).any(|text| text.contains('~')) {
-        used.extend(environment.get("HOME").map(|home| ("HOME".to_owned(), home.clone())));
-    }
-    let Some(text) = texts.get(ENV_FILE) else { return used };
-    let mut defined = BTreeMap::new();
-    let is_valid = dotenv::parse(text, &mut defined, &|_| None).is_ok();
-    if is_valid && defined.keys().all(|name| environment.contains_key(name)) && !text.contains('$')
-    {
-        // Leave these variables to the file, so that editing it has an effect.
-        used.retain(|name, value| defined.get(name) != Some(value));
-    } else {
-        used.insert(DISABLE_ENV_FILE.to_owned(), "true".to_owned());
-    }
-    used
+    ComposeProject { compose_files, files, variables, profiles, env_files }
 }
 
 fn built_digest<'a>(stack: &'a Stack, build: &ServiceBuild) -> Option<&'a str> {
@@ -127,7 +125,8 @@ pub(crate) fn below<'a>(dir: &str, path: &'a str) -> Option<&'a str> {
 }
 
 /// Makes an absolute path relative to the project directory, unless it is outside.
-pub(crate) fn relative(dir: &str, path: &str) -> String {
+#[must_use]
+pub fn relative(dir: &str, path: &str) -> String {
     let path = clean_path(path);
     match below(&clean_path(dir), &path) {
         Some("") => ".".to_owned(),
@@ -137,6 +136,24 @@ pub(crate) fn relative(dir: &str, path: &str) -> String {
 }
 
 /// Reverses [`relative`].
-pub(crate) fn absolute(dir: &str, path: &str) -> String {
+#[must_use]
+pub fn absolute(dir: &str, path: &str) -> String {
     if path.starts_with('/') { clean_path(path) } else { clean_path(&format!("{dir}/{path}")) }
+}
+
+/// Replaces the project directory `dir` with `.` in the paths of a message.
+#[must_use]
+pub fn shorten_paths(dir: &str, message: &str) -> String {
+    let (mut short, mut copied) = (String::new(), 0);
+    let is_boundary = |next: Option<char>, all: &str| next.is_none_or(|next| all.contains(next));
+    for (start, _) in message.match_indices(dir).filter(|_| dir.len() > 1) {
+        let end = start + dir.len();
+        if is_boundary(message[..start].chars().next_back(), " \n\"(")
+            && is_boundary(message[end..].chars().next(), "/ \":;,")
+        {
+            short.extend([&message[copied..start], "."]);
+            copied = end;
+        }
+    }
+    short + &message[copied..]
 }

@@ -21,7 +21,7 @@ use crate::project_mounts::{self, ResolvedMounts};
 use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stored_source};
 
 /// Options for [`deploy`].
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct DeployOptions {
     /// When to resolve image tags to digests.
     pub resolve: ResolvePolicy,
@@ -33,6 +33,8 @@ pub struct DeployOptions {
     pub prune: bool,
     /// Whether to use this host's project paths even if services have written to them elsewhere.
     pub relocate_paths: bool,
+    /// Decisions about mounted files, by path relative to the project directory.
+    pub files: shoal_proto::v1::FileChoices,
     /// The choice for volumes that several replicas write to and for which none has been made.
     pub volume_replicas: VolumeReplicas,
     /// Whether to store the user's registry credentials in the cluster, so that nodes can pull
@@ -75,6 +77,12 @@ impl DeployState {
         let services = stack.services.drain(..).map(|spec| (spec.name.clone(), spec)).collect();
         Ok(Self { info: info?.into_inner(), stack, services })
     }
+
+    /// Returns the source of the deployed stack, without its files, and the ID of that source.
+    #[must_use]
+    pub fn source(&self) -> Option<(&shoal_proto::v1::StackSource, &str)> {
+        Some((self.stack.source.as_ref()?, &self.stack.source_id))
+    }
 }
 
 /// Distributes mounted project files, pins images and submits the stack. Does not wait for the
@@ -92,15 +100,17 @@ pub async fn deploy(
     events: EventSink<'_>,
 ) -> Result<DeployStackResponse, DeployError> {
     let Prepared { request, mounts, private } =
-        prepare(client, source, stack, state, options, events).await?;
+        prepare(client, source, stack, state, &options, events).await?;
     if !mounts.seeds.is_empty() {
         // A volume pins its services, so it must be created where the scheduler would put them.
         let nodes = simulate(client, stack, request.clone(), false).await?.volume_nodes;
         for seed in &mounts.seeds {
             let node = nodes.get(&seed.volume).unwrap_or(&state.info.node_id);
             seed.import(client, source, stack, node, events).await?;
+            mounts.merges.record_seed(client, &seed.volume, node).await?;
         }
     }
+    mounts.merges.record_choices(client).await?;
     mounts.forget_deleted(client, events).await;
     pull_private(client, &private, &|image: &str| source.credentials(image), events).await;
     let deployed = client.control.deploy_stack(request).await;
@@ -127,7 +137,7 @@ pub async fn plan(
     events: EventSink<'_>,
 ) -> Result<StackPlan, DeployError> {
     let Prepared { request, mounts, .. } =
-        prepare(client, source, stack, state, options, events).await?;
+        prepare(client, source, stack, state, &options, events).await?;
     let planned = simulate(client, stack, request, options.reveal).await?;
     mounts.notices.into_iter().for_each(events);
     Ok(planned.plan.unwrap_or_default())
@@ -158,11 +168,12 @@ async fn prepare(
     source: &impl ProjectSource,
     stack: &mut Stack,
     state: &DeployState,
-    options: DeployOptions,
+    options: &DeployOptions,
     events: EventSink<'_>,
 ) -> Result<Prepared, DeployError> {
     let credentials = |image: &str| source.credentials(image);
-    let mut stored = stored_source::capture(source, stack);
+    crate::build::pin_unbuilt(source, stack);
+    let mut stored = stored_source::capture(source, stack, state.stack.delivers_files);
     let targets = pin_targets(&mut stack.spec, state);
     let (private, changes) = tokio::join!(
         resolve_digests(
@@ -178,10 +189,15 @@ async fn prepare(
     let is_local = !client.is_remote && source.boot_id().as_ref() == Some(&state.info.boot_id);
     let cluster = project_mounts::Cluster::new(state, is_local, options.relocate_paths);
     let mut mounts = project_mounts::resolve(source, stack, &cluster, &changes)?;
+    let checked = mounts.merges.check(client, &stored.directory, stack, &cluster, &options.files);
+    mounts.notices.extend(checked.await?);
     stored.mounts = std::mem::take(&mut mounts.delivered);
     if Feature::StackDrift.is_in(state.stack.cluster_protocol) {
         stored.uploaded = options.is_upload;
         stack.mark_omitted_replicas();
+    }
+    if state.stack.delivers_files {
+        stored_source::mounted::store(source, stack, &mut stored);
     }
     let registry_auths = match options.send_credentials {
         true => credentials_by_service(&stack.spec, &credentials, events),

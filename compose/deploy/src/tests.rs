@@ -12,7 +12,7 @@ use crate::build::{BuildContext, Job};
 pub(crate) struct MemoryProject {
     compose: SourceFile,
     pub(crate) files: BTreeMap<&'static str, &'static str>,
-    variables: BTreeMap<String, String>,
+    pub(crate) variables: BTreeMap<String, String>,
 }
 
 impl MemoryProject {
@@ -46,6 +46,16 @@ impl ProjectSource for MemoryProject {
             environment: &self.variables,
             profiles: &[],
         }
+    }
+
+    fn env_files(&self) -> Vec<SourceFile> {
+        Vec::from_iter(
+            self.files.get("/shop/.env").map(|text| SourceFile::new("/shop/.env", *text)),
+        )
+    }
+
+    fn visit_files(&self, _: &Stack, _: &str, _: FileVisitor<'_>) -> io::Result<()> {
+        Ok(())
     }
 
     fn read_text(&self, path: &str) -> io::Result<String> {

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use crate::pin_images::ResolvePolicy;
 use crate::stored_source::relative;
+use crate::stored_source::variables::hidden_values;
 use crate::{DeployError, DeployOptions, DeployState, Event};
 use limits::Admission;
 use load::{Loaded, Loader};
@@ -66,14 +67,16 @@ impl Projects for ProjectService {
             let Loaded { upload, mut stack, state } = loader.load(&client, stack).await?;
             let (options, events) = (deploy_options(options, &state), |event| notes.add(event));
             let options = DeployOptions { reveal, ..options };
-            let plan =
+            let mut plan =
                 crate::plan(&mut client, &upload, &mut stack, &state, options, &events).await?;
+            plan.warnings
+                .extend(hidden_values(&upload).iter().map(|one| loader.shorten(&one.message)));
             Ok::<_, DeployError>((plan, stack.warnings))
         };
         let planned = planned.await;
         Ok(Response::new(match planned {
             Ok((mut plan, warnings)) => {
-                notes.report(&mut plan.warnings, &mut plan.notes);
+                notes.report(&loader, &mut plan.warnings, &mut plan.notes);
                 let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &warnings);
                 PlanProjectResponse { plan: Some(plan), diagnostics }
             }
@@ -95,7 +98,7 @@ impl Projects for ProjectService {
         let deployed =
             crate::deploy(&mut client, &upload, &mut stack, &state, options, &events).await;
         let mut deployed = deployed.map_err(|error| to_status(&loader, error))?;
-        notes.report(&mut deployed.warnings, &mut deployed.notes);
+        notes.report(&loader, &mut deployed.warnings, &mut deployed.notes);
         let diagnostics = convert(&loader, DiagnosticSeverity::Warning, &stack.warnings);
         Ok(Response::new(DeployProjectResponse { deployed: Some(deployed), diagnostics }))
     }
@@ -113,6 +116,7 @@ fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> Deplo
         secrets: options.secrets(),
         prune: options.prune,
         relocate_paths: false,
+        files: options.files.clone().unwrap_or_default(),
         volume_replicas: VolumeReplicas::Unspecified,
         send_credentials: false,
         is_upload: true,
@@ -131,9 +135,9 @@ impl Notes {
         self.0.lock().push(event);
     }
 
-    fn report(&self, warnings: &mut Vec<String>, notes: &mut Vec<String>) {
+    fn report(&self, loader: &Loader, warnings: &mut Vec<String>, notes: &mut Vec<String>) {
         for event in self.0.lock().drain(..) {
-            let text = event.to_string().trim_start_matches("warning: ").to_owned();
+            let text = loader.shorten(event.to_string().trim_start_matches("warning: "));
             if event.is_warning() { warnings.push(text) } else { notes.push(text) }
         }
     }
@@ -150,7 +154,7 @@ fn convert(
         file: relative(loader.directory(), &one.file),
         line: number(one.line),
         column: number(one.column),
-        message: one.message.replace(&format!(" {}/", loader.directory()), " ./"),
+        message: loader.shorten(&one.message),
     });
     converted.collect()
 }
@@ -165,7 +169,7 @@ fn errors(loader: &Loader, error: DeployError) -> Result<Vec<ProjectDiagnostic>,
             Ok(convert(loader, DiagnosticSeverity::Error, &[*shown]))
         }
         DeployError::Rpc(status) => Err(status),
-        other => Err(Status::failed_precondition(other.to_string())),
+        other => Err(Status::failed_precondition(loader.shorten(&other.to_string()))),
     }
 }
 

@@ -3,6 +3,8 @@
 mod build;
 mod config;
 mod deploy;
+mod export;
+mod exported;
 mod files;
 mod history;
 mod plan;
@@ -57,6 +59,8 @@ pub(crate) enum Command {
     Start(service::run_state::Stacks),
     /// Stop one or more stacks and start them again. They are unavailable in between
     Restart(service::run_state::Stacks),
+    /// Write a stack's stored project to a directory
+    Export(export::Export),
     /// Let other stacks take host names and ports that a stack no longer uses
     Release {
         /// Stack name
@@ -147,6 +151,7 @@ pub(super) async fn run(
         Command::Stop(args) => args.set(client, RunState::Stopped).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => args.set(client, RunState::Restarting).await,
+        Command::Export(args) => args.run(client).await,
         Command::Release { stack, names } => {
             let request = ReleaseReservationsRequest { stack, names: names.clone() };
             client.stacks.release_reservations(request).await?;

@@ -146,7 +146,7 @@ pub fn is_repeated(
 /// Drops the project from a source that is too large to store. Returns a warning in that case.
 pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
     let large = source.take_if(|source| source.encoded_len() > MAX_SOURCE_BYTES)?;
-    let rest = StackSource { project: None, ..large };
+    let rest = large.without_contents();
     *source = (rest.encoded_len() <= MAX_SOURCE_BYTES).then_some(rest);
     let limit = MAX_SOURCE_BYTES >> 20;
     Some(format!("the compose source is not stored, because it exceeds {limit} MiB"))

@@ -93,6 +93,14 @@ pub fn check_metadata_blocking(store: &Store) -> Result<(), VersionError> {
     }
 }
 
+/// Returns whether the cluster and all of its nodes support [`Feature::ProjectFiles`]. A node that
+/// has not yet reported its version does not count.
+#[must_use]
+pub fn delivers_files(store: &Store) -> bool {
+    let nodes = store.nodes().map(|node| node.description.protocol).filter(|found| *found != 0);
+    nodes.chain([cluster_protocol(store)]).all(|protocol| Feature::ProjectFiles.is_in(protocol))
+}
+
 /// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also
 /// write the cluster object, so a concurrent change of the managers causes a conflict.
 pub fn activate(store: &Store, context: &Context<'_>, changes: &mut Changes) {

@@ -67,7 +67,7 @@ impl Stacks for Api {
         };
         let compared = shoal_spawn::blocking(move || GetStackRevisionResponse {
             revision: Some(summary(&store, &new)),
-            project: new.source.as_ref().and_then(|source| source.project.clone()),
+            project: new.source.as_ref().and_then(StackSource::whole_project),
             changes: stack_history::compare(old.as_deref(), &new, reveal),
             compared_to: old.map_or(0, |old| old.id.number),
         });
@@ -153,10 +153,12 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     let volumes =
         records.map(|volume| ClusterVolume { operation: None, ..(&**volume).into() }).collect();
     let cluster_protocol = shoal_core::upgrade::cluster_protocol(store);
+    let delivers_files = shoal_core::upgrade::delivers_files(store);
     let Some(stack) = store.stack_by_name(name) else {
         return GetDeployStateResponse {
             volumes,
             cluster_protocol,
+            delivers_files,
             ..GetDeployStateResponse::default()
         };
     };
@@ -164,8 +166,9 @@ fn deploy_state(store: &Store, name: &str, local_node: NodeId) -> GetDeployState
     GetDeployStateResponse {
         revision: stack.revision,
         cluster_protocol,
+        delivers_files,
         source_id: stack.spec.source.clone(),
-        source: source.map(|source| StackSource { project: None, ..source }),
+        source: source.map(StackSource::without_contents),
         services: store.stack_services(stack.id).map(|service| (*service.spec).clone()).collect(),
         volumes,
         nodes: stack_nodes(store, stack),

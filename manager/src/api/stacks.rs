@@ -133,6 +133,7 @@ fn decide_deploy(
             "cannot use replicas_omitted or uploaded until all managers are upgraded",
         ));
     }
+    check_project_files(store, request)?;
     let options = WriterOptions {
         replicas: request.volume_replicas(),
         relocate_paths: request.relocate_paths,
@@ -170,6 +171,20 @@ fn check_revision(store: &Store, name: &str, expected: Option<u64>) -> Result<()
              its history and try again"
         ))),
         _ => Ok(()),
+    }
+}
+
+/// Refuses project files that an older manager would drop from its store.
+fn check_project_files(store: &Store, request: &DeployStackRequest) -> Result<(), Status> {
+    let services = request.spec.iter().flat_map(|spec| &spec.services).flat_map(|one| &one.spec);
+    let mut used = services.flat_map(|spec| &spec.task).flat_map(|task| &task.container().payloads);
+    let has_files = used.any(|used| used.merge)
+        || request.source.iter().any(|source| !source.mounted_files.is_empty());
+    match has_files && !Feature::ProjectFiles.is_in(cluster_protocol(store)) {
+        true => Err(Status::failed_precondition(
+            "cannot store mounted project files; upgrade all managers first",
+        )),
+        false => Ok(()),
     }
 }
 

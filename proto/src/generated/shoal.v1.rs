@@ -1696,6 +1696,9 @@ pub struct VolumeChunk {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The node's record of the project files in the volume. Sent with `labels`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub delivered_files: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for VolumeChunk {
     const NAME: &'static str = "VolumeChunk";
@@ -2700,6 +2703,10 @@ pub struct PayloadReference {
     /// Give each task its own writable copy. Project files only.
     #[prost(bool, tag = "9")]
     pub writable: bool,
+    /// Merge the files into the volume that is mounted at `target`, instead of mounting them. Project
+    /// files only. The payload's data is then a VolumeFiles message.
+    #[prost(bool, tag = "10")]
+    pub merge: bool,
 }
 impl ::prost::Name for PayloadReference {
     const NAME: &'static str = "PayloadReference";
@@ -11254,11 +11261,11 @@ pub struct ComposeProject {
     /// Paths of the compose files in merge order. Defaults to the first entry of `files`.
     #[prost(string, repeated, tag = "1")]
     pub compose_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Compose files, included files and env files. An upload may also contain the files of secrets,
-    /// configs and mounts, which are not returned later.
+    /// Compose files, included files, env files, and the files of configs and mounts. An upload may
+    /// also contain secret files and large paths, which are not returned later.
     #[prost(message, repeated, tag = "2")]
     pub files: ::prost::alloc::vec::Vec<ProjectFile>,
-    /// Variables for interpolation. They take precedence over a file named ".env".
+    /// Variables for interpolation. They take precedence over `env_files`.
     #[prost(btree_map = "string, string", tag = "3")]
     pub variables: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -11267,6 +11274,9 @@ pub struct ComposeProject {
     /// Profiles to enable. Defaults to the variable COMPOSE_PROFILES.
     #[prost(string, repeated, tag = "4")]
     pub profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths of the files that supply variables, in order. Defaults to ".env", if that file exists.
+    #[prost(string, repeated, tag = "5")]
+    pub env_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ComposeProject {
     const NAME: &'static str = "ComposeProject";
@@ -11307,6 +11317,15 @@ pub struct StackSource {
     /// The text files and variables that were used. Unset if they exceed the size limit.
     #[prost(message, optional, tag = "1")]
     pub project: ::core::option::Option<ComposeProject>,
+    /// The small files of configs and mounts, unless `project` has them.
+    #[prost(message, repeated, tag = "6")]
+    pub mounted_files: ::prost::alloc::vec::Vec<ProjectFile>,
+    /// The used variables that env files supply. They serve only to mask values in plans.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub file_variables: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// Absolute path of the project directory on the machine that deployed it.
     #[prost(string, tag = "2")]
     pub directory: ::prost::alloc::string::String,
@@ -11351,7 +11370,7 @@ pub struct SourceMount {
     /// Whether the path is a single file.
     #[prost(bool, tag = "4")]
     pub is_file: bool,
-    /// Digest of the files, if they were copied or are the input of a job.
+    /// Digest of the files, if they were copied, are merged into a volume or are the input of a job.
     #[prost(string, tag = "5")]
     pub digest: ::prost::alloc::string::String,
     /// The path on the node, if it is mounted directly.
@@ -11369,6 +11388,9 @@ pub struct SourceMount {
     /// Whether the mount is read-only.
     #[prost(bool, tag = "10")]
     pub read_only: bool,
+    /// Digest of the path's files in the stored project. Empty if the path is not stored.
+    #[prost(string, tag = "11")]
+    pub stored_digest: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SourceMount {
     const NAME: &'static str = "SourceMount";
@@ -16491,6 +16513,163 @@ crate::grpc::wire_message!(GetConfigRequest);
 crate::grpc::wire_message!(GetConfigResponse);
 crate::grpc::wire_message!(RemoveConfigRequest);
 crate::grpc::wire_message!(RemoveConfigResponse);
+/// The project's version of the regular files in a mounted path.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeFiles {
+    /// The files, sorted by path.
+    #[prost(message, repeated, tag = "1")]
+    pub files: ::prost::alloc::vec::Vec<VolumeFile>,
+}
+impl ::prost::Name for VolumeFiles {
+    const NAME: &'static str = "VolumeFiles";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeFiles".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeFiles".into()
+    }
+}
+/// The project's version of one file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeFile {
+    /// Path relative to the mounted path. Empty if the file itself is mounted.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// SHA-256 digest of the contents, in hexadecimal.
+    #[prost(string, tag = "2")]
+    pub digest: ::prost::alloc::string::String,
+    /// Permission bits.
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
+    /// The contents. Unset if they exceed the size limit; the file can then only be compared.
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub content: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+impl ::prost::Name for VolumeFile {
+    const NAME: &'static str = "VolumeFile";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeFile".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeFile".into()
+    }
+}
+/// Decides between the project's and the cluster's version of mounted files. Each path is a file or
+/// a directory, and the longest matching path applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileChoices {
+    /// Paths whose copy in the cluster is left as it is.
+    #[prost(string, repeated, tag = "1")]
+    pub keep: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Paths whose copy in the cluster is replaced, even if a task has written to it.
+    #[prost(string, repeated, tag = "2")]
+    pub overwrite: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FileChoices {
+    const NAME: &'static str = "FileChoices";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FileChoices".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FileChoices".into()
+    }
+}
+/// A project path to compare with its copy in a volume.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareVolumeFilesRequest {
+    /// Volume name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Location of the mounted path in the volume.
+    #[prost(string, tag = "2")]
+    pub subpath: ::prost::alloc::string::String,
+    /// The project's version.
+    #[prost(message, optional, tag = "3")]
+    pub files: ::core::option::Option<VolumeFiles>,
+    /// The user's decisions, relative to the mounted path. An empty path matches every file.
+    #[prost(message, optional, tag = "4")]
+    pub choices: ::core::option::Option<FileChoices>,
+    /// Remember the choices, and the files that already match, for the task that delivers `files`.
+    #[prost(bool, tag = "5")]
+    pub record: bool,
+}
+impl ::prost::Name for CompareVolumeFilesRequest {
+    const NAME: &'static str = "CompareVolumeFilesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CompareVolumeFilesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CompareVolumeFilesRequest".into()
+    }
+}
+/// The result of a comparison.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CompareVolumeFilesResponse {
+    /// The files that need delivery, by VolumeFile.path.
+    #[prost(btree_map = "string, enumeration(FileAction)", tag = "1")]
+    pub actions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
+}
+impl ::prost::Name for CompareVolumeFilesResponse {
+    const NAME: &'static str = "CompareVolumeFilesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CompareVolumeFilesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CompareVolumeFilesResponse".into()
+    }
+}
+/// What a task would do to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FileAction {
+    Unspecified = 0,
+    /// Only the project's file has changed, so it is written.
+    Write = 1,
+    /// The file was deleted from the project and no task has changed it, so it is deleted.
+    Delete = 2,
+    /// The file is written or deleted, because FileChoices.overwrite matches it.
+    Overwrite = 3,
+    /// Nothing, because both versions have changed.
+    Conflict = 4,
+    /// Nothing, because the project's file has changed and its contents are not included.
+    TooLarge = 5,
+}
+impl FileAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FILE_ACTION_UNSPECIFIED",
+            Self::Write => "FILE_ACTION_WRITE",
+            Self::Delete => "FILE_ACTION_DELETE",
+            Self::Overwrite => "FILE_ACTION_OVERWRITE",
+            Self::Conflict => "FILE_ACTION_CONFLICT",
+            Self::TooLarge => "FILE_ACTION_TOO_LARGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FILE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "FILE_ACTION_WRITE" => Some(Self::Write),
+            "FILE_ACTION_DELETE" => Some(Self::Delete),
+            "FILE_ACTION_OVERWRITE" => Some(Self::Overwrite),
+            "FILE_ACTION_CONFLICT" => Some(Self::Conflict),
+            "FILE_ACTION_TOO_LARGE" => Some(Self::TooLarge),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     #[prost(string, tag = "1")]
@@ -16883,6 +17062,21 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Reports which project files a task would deliver to a volume. Changes none of its files.
+        pub fn compare_volume_files(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompareVolumeFilesRequest>,
+        ) -> crate::grpc::Reply<'_, super::CompareVolumeFilesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/CompareVolumeFiles",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Returns a volume.
         pub fn inspect_volume(
             &mut self,
@@ -17022,6 +17216,14 @@ pub mod volumes_server {
             request: tonic::Request<super::ListMountChangesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListMountChangesResponse>,
+            tonic::Status,
+        >;
+        /// Reports which project files a task would deliver to a volume. Changes none of its files.
+        async fn compare_volume_files(
+            &self,
+            request: tonic::Request<super::CompareVolumeFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompareVolumeFilesResponse>,
             tonic::Status,
         >;
         /// Returns a volume.
@@ -17186,6 +17388,13 @@ pub mod volumes_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Volumes/CompareVolumeFiles" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::compare_volume_files(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Volumes/InspectVolume" => {
                     call.with_message(
                         inner,
@@ -17281,6 +17490,8 @@ crate::grpc::wire_message!(ListVolumesRequest);
 crate::grpc::wire_message!(ListVolumesResponse);
 crate::grpc::wire_message!(ListMountChangesRequest);
 crate::grpc::wire_message!(ListMountChangesResponse);
+crate::grpc::wire_message!(CompareVolumeFilesRequest);
+crate::grpc::wire_message!(CompareVolumeFilesResponse);
 crate::grpc::wire_message!(VolumeRequest);
 crate::grpc::wire_message!(RemoveVolumeResponse);
 crate::grpc::wire_message!(PruneVolumesRequest);
@@ -22449,9 +22660,12 @@ pub struct GetDeployStateResponse {
     /// StackSpec.source of that revision.
     #[prost(string, tag = "2")]
     pub source_id: ::prost::alloc::string::String,
-    /// The source of that revision, without `project`.
+    /// The source of that revision, without its files and variables.
     #[prost(message, optional, tag = "3")]
     pub source: ::core::option::Option<StackSource>,
+    /// Whether every node can deliver changed project files to volumes.
+    #[prost(bool, tag = "10")]
+    pub delivers_files: bool,
     /// The current specs of the stack's services.
     #[prost(message, repeated, tag = "4")]
     pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
@@ -23011,7 +23225,7 @@ impl ::prost::Name for ProjectDiagnostic {
     }
 }
 /// Options for planning and deploying a project.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectOptions {
     /// Also remove services that were deployed to the stack from other compose files.
     #[prost(bool, tag = "1")]
@@ -23019,6 +23233,9 @@ pub struct ProjectOptions {
     /// Resolve all image tags again. By default, a service keeps its digest until its image changes.
     #[prost(bool, tag = "2")]
     pub resolve_images: bool,
+    /// Decisions about mounted files that a task has changed, in the form of ProjectFile.path.
+    #[prost(message, optional, tag = "10")]
+    pub files: ::core::option::Option<FileChoices>,
     /// Fail with ABORTED unless this is the stack's latest revision. 0 requires a new stack.
     #[prost(uint64, optional, tag = "3")]
     pub expected_revision: ::core::option::Option<u64>,

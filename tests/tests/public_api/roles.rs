@@ -24,7 +24,7 @@ const VIEWER: &str = "
     ListStacks ListTasks ListVolumes Logs WaitContainer Watch WatchHistory WatchNode WatchRollout
     WhoAmI";
 const DEPLOYER: &str = "
-    AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CopyFromContainer
+    AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState
     GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject

@@ -33,7 +33,7 @@ services:
     volumes: [./data:/data, './conf:/conf:ro']
 ";
 
-fn upload(files: &[(&str, &str)]) -> Option<ComposeProject> {
+pub(super) fn upload(files: &[(&str, &str)]) -> Option<ComposeProject> {
     let files = files.iter().map(|&(path, text)| ProjectFile {
         path: path.into(),
         content: text.into(),
@@ -43,7 +43,7 @@ fn upload(files: &[(&str, &str)]) -> Option<ComposeProject> {
 }
 
 /// Fetches a stack's source, and checks that it plans as no change.
-async fn unedited_source(client: &mut Client, stack: &str) -> ComposeProject {
+pub(super) async fn unedited_source(client: &mut Client, stack: &str) -> ComposeProject {
     let request = GetStackRevisionRequest { stack: stack.into(), ..Default::default() };
     let project = client.stacks.get_stack_revision(request).await.unwrap().into_inner().project;
     let request =
@@ -105,15 +105,31 @@ fn project_from_a_laptop_keeps_its_data_and_can_be_edited() {
 
     manager.with_api_client(&token, async |mut client| {
         let mut project = unedited_source(&mut client, "shop").await;
-        assert_eq!(format!("{:?}", project.variables), r#"{"NPM_TOKEN": "", "SECONDS": "1000"}"#);
-        assert!(project.files.iter().map(|file| &file.path).eq(["compose.yaml", "web.env"]));
-        project.files[1].content = b"MODE=b".into();
+        assert_eq!(format!("{:?}", project.variables), r#"{"NPM_TOKEN": ""}"#);
+        assert!(project.files.iter().map(|file| &file.path).eq([
+            "compose.yaml",
+            ".env",
+            "web.env",
+            "app.db",
+            "conf/file",
+            "data/file"
+        ]));
+        project.files[2].content = b"MODE=b".into();
         let request =
             DeployProjectRequest { stack: "shop".into(), project: Some(project), options: None };
         ProjectsClient::new(client.transport()).deploy_project(request).await.unwrap();
         unedited_source(&mut client, "shop").await;
     });
     until("the edit is deployed", contents, |text| text == "key kept kept conf big b\n");
+
+    let listed = laptop.must(&["stack", "export", "shop", "three"]);
+    for line in ["Omitted key: secret shop_key", "Omitted big: in volume", "shop_web: pinned to"] {
+        assert!(listed.contains(line), "{listed}");
+    }
+    let deployed = laptop.shell(
+        "cd three; test ! -e key; unset NPM_TOKEN; ctl stack plan --exit-code >&2; cat web.env",
+    );
+    assert_eq!(deployed, "MODE=b");
 
     // A directory on a node stays in use when a laptop takes over.
     let admin = manager.create_token("admin", &["--role", "admin"]);

@@ -8,7 +8,7 @@ use super::clean;
 
 /// Returns the container paths of all payloads that are mounted as files.
 pub(crate) fn targets(container: &ContainerSpec) -> impl Iterator<Item = PathBuf> {
-    container.payloads.iter().filter(|used| used.env.is_empty()).map(target)
+    container.payloads.iter().filter(|used| used.env.is_empty() && !used.merge).map(target)
 }
 
 /// Returns the container path of a payload.

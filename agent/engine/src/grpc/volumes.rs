@@ -38,6 +38,13 @@ impl Volumes for VolumesApi {
         reply(self.ops.list_volumes(request.into_inner(), caller).await)
     }
 
+    async fn compare_volume_files(
+        &self,
+        request: Request<v1::CompareVolumeFilesRequest>,
+    ) -> Reply<v1::CompareVolumeFilesResponse> {
+        reply(self.ops.compare_volume_files(request.into_inner()).await)
+    }
+
     async fn list_mount_changes(
         &self,
         request: Request<v1::ListMountChangesRequest>,

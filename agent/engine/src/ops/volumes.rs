@@ -85,6 +85,19 @@ impl VolumeOps {
         .await
     }
 
+    pub(crate) async fn compare_volume_files(
+        &self,
+        request: v1::CompareVolumeFilesRequest,
+    ) -> Result<v1::CompareVolumeFilesResponse, OpError> {
+        self.blocking(move |standalone| {
+            let actions = standalone.node().volumes.compare_files(&request)?.into_iter();
+            Ok(v1::CompareVolumeFilesResponse {
+                actions: actions.map(|(path, action)| (path, action.into())).collect(),
+            })
+        })
+        .await
+    }
+
     pub(crate) async fn list_mount_changes(
         &self,
         request: v1::ListMountChangesRequest,

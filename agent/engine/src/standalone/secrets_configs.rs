@@ -23,7 +23,7 @@ const SLOT: u64 = 1;
 impl StandaloneContainers {
     /// Checks at creation that all referenced secrets and configs are available.
     pub(super) fn check_payloads(&self, spec: &ContainerSpec) -> Result<(), StandaloneError> {
-        for used in &spec.payloads {
+        for used in spec.payloads.iter().filter(|used| !used.merge) {
             self.payload(used).map_err(|error| StandaloneError::Conflict(error.to_string()))?;
         }
         Ok(())

@@ -214,6 +214,7 @@ pub(super) async fn start(
     let sent = |used: &_| secrets_configs::assigned_payload(node, used);
     let files = secrets_configs::inject(node, task, &mut spec, (user, ids), &sent)?;
     volume_claims::fulfill(node, task, (&spec, MountType::Volume), desired).await?;
+    super::volume_files::deliver(node, task).await?;
     // Skip volume population if an earlier attempt already initialized this writable layer.
     if !snapshot.is_initialized() {
         container::create_volumes(node, &task.id, &spec, &image.config, &snapshot).await?;

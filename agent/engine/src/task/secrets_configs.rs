@@ -79,7 +79,9 @@ pub(crate) fn inject(
     let dir = node.payloads.task_dir(&task.id);
     let mut mounts = Vec::new();
     let mut secret_env = String::new();
-    for (number, used) in container.payloads.clone().iter().enumerate() {
+    for (number, used) in
+        container.payloads.clone().iter().enumerate().filter(|(_, used)| !used.merge)
+    {
         let data = data(node, task, used, source)?;
         if !used.env.is_empty() {
             let entry = format!("{}={}", used.env, text_of(used, data)?);

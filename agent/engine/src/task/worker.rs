@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::stop::stop;
-use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse};
+use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse, volume_files};
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::node::{Node, shorten};
 
@@ -68,6 +68,7 @@ pub(super) async fn run(
         outcome = worker.execute() => outcome,
         never = fencing::keep_renewed(&node.lease, &node.runtime, &id), if is_fenced => match never {},
     };
+    volume_files::restore_after(&node, &worker.task).await;
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable.
     container::sync_in_background(node, id);
@@ -184,6 +185,7 @@ impl Worker {
         tracing::debug!(image, image.id = %prepared.id, "image ready");
         // An update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
+        volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
         self.report(TaskState::Ready, "ready");
         let go = self.desired.wait_for(|state| *state >= TaskState::Running).await;
         match go.map(|state| *state) {

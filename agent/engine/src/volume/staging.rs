@@ -58,6 +58,7 @@ impl Volumes {
         fs::create_dir_all(&data)?;
         fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
         self.set_staged_labels(operation, name, &existing.labels)?;
+        self.set_staged_delivered_files(operation, name, &self.delivered_files(name))?;
         Ok(data)
     }
 

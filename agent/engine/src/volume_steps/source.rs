@@ -27,12 +27,14 @@ impl VolumeSteps {
             return Err(StepError::NotAssigned);
         }
         let permit = self.reads.acquire(caller).await;
-        let (root, labels) = job
+        let (root, first) = job
             .blocking(move |job| {
                 // Report a standalone container now rather than after the copy.
                 run::is_mounted(job)?;
                 let root = SafeDir::from_path(&job.current_dir(&volume)?)?;
-                Ok((root, job.node().volumes.find(&volume)?.labels))
+                let labels = job.node().volumes.find(&volume)?.labels;
+                let delivered_files = job.node().volumes.delivered_files(&volume).into();
+                Ok((root, VolumeChunk { labels, delivered_files, ..VolumeChunk::default() }))
             })
             .await?;
         let is_online = job.operation.phase() == VolumePhase::Online;
@@ -50,7 +52,7 @@ impl VolumeSteps {
             // The sender lives as long as the node.
             let _ = wait.await;
         };
-        let first = stream::iter([Ok(VolumeChunk { labels, ..VolumeChunk::default() })]);
+        let first = stream::iter([Ok(first)]);
         Ok(first.chain(changes).take_until(ended).boxed())
     }
 }

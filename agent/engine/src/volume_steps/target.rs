@@ -113,7 +113,7 @@ async fn copy_volume(
     });
     let mut changes =
         source.read_volume(request(header, index)).await.map_err(failed)?.into_inner();
-    let labels = changes.message().await.map_err(failed)?.unwrap_or_default().labels;
+    let first = changes.message().await.map_err(failed)?.unwrap_or_default();
     let progress = Arc::clone(&job.progress);
     let changes = changes.map_err(|status| io::Error::other(failed(status)));
     let (mut changes, _feed) = chunks::reader(changes.inspect_ok(move |chunk| {
@@ -121,7 +121,8 @@ async fn copy_volume(
     }));
     job.blocking(move |job| {
         let (volumes, id) = (&job.node().volumes, &job.operation.id);
-        volumes.set_staged_labels(id, &name, &labels)?;
+        volumes.set_staged_labels(id, &name, &first.labels)?;
+        volumes.set_staged_delivered_files(id, &name, &first.delivered_files)?;
         let root = SafeDir::from_path(&volumes.staged_data(id, &name))?;
         let index = root.create_tmpfile()?;
         mirror::receive(&root, &mut changes, &mut BufWriter::new(&index))?;

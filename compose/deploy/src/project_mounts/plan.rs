@@ -9,7 +9,7 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{ClusterVolume, FileTree, Mount, ServiceSpec, SourceMount, VolumeReplicas};
 
 use super::{Cluster, is_global, mode_of, mount_of, service_of};
-use crate::stored_source::{below, relative};
+use crate::stored_source::{below, mounted, relative};
 use crate::{ProjectSource, TreeError};
 
 /// How a project path reaches a service's tasks.
@@ -22,7 +22,7 @@ pub(super) enum Delivery {
     EachNode,
     /// Tasks mount files that the cluster holds, instead of the path itself.
     Stored(Location),
-    /// The project omits the path, so tasks keep what they have.
+    /// The project omits the path or has not edited it, so tasks keep what they have.
     Inherited(Box<SourceMount>),
 }
 
@@ -68,7 +68,9 @@ pub(super) fn plan(
         Some(TreeError::WrittenByService { name })
     };
     let deliveries = mounts.iter().map(|(reason, one)| {
-        let delivery = if let Some(deployed) = one.inherited(source) {
+        let delivery = if let Some(deployed) =
+            one.inherited(source).or_else(|| one.unedited(source, stack, cluster))
+        {
             Delivery::Inherited(Box::new(deployed.clone()))
         } else if one.is_on_each_node() {
             Delivery::EachNode
@@ -100,6 +102,30 @@ impl ProjectMount<'_> {
             old.path == path && (self.mount.read_only || is_writable)
         });
         suitable.max_by_key(|old| is_same(old))
+    }
+
+    /// Returns how the path was last delivered, if a copy of the stored project has not changed it.
+    /// Such a copy lacks the files' owners and modes, and is not on the node that may mount them.
+    fn unedited<'c>(
+        &self,
+        source: &impl ProjectSource,
+        stack: &Stack,
+        cluster: &Cluster<'c>,
+    ) -> Option<&'c SourceMount> {
+        source.overrides()?;
+        let old = cluster
+            .previous
+            .iter()
+            .find(|old| old.service == self.service.name && old.target == self.path.target)?;
+        let is_copy = old.host_path.is_empty();
+        let is_suitable = old.volume.is_empty()
+            && old.read_only == self.mount.read_only
+            && !cluster.relocates
+            && !(is_copy && self.path.live);
+        (is_suitable
+            && mounted::digest(&mounted::read(source, stack, &self.path.path)?)
+                == old.stored_digest)
+            .then_some(old)
     }
 
     fn is_on_each_node(&self) -> bool {

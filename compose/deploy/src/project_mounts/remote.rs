@@ -1,8 +1,8 @@
 //! Stores project paths in the cluster when the project is not on a node.
 //!
-//! A writable path becomes a volume that is filled once. Data that exists always wins over the
-//! local files: a path keeps its volume even if a node deploys it later, and keeps its directory on
-//! a node even if another machine deploys it later.
+//! A writable path becomes a volume that is filled once, and then receives changed files (see
+//! [`super::merge`]). A path keeps its volume even if a node deploys it later, and keeps its
+//! directory on a node even if another machine deploys it later.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -107,7 +107,7 @@ impl Location {
 }
 
 /// Returns whether a record stands for data. A failed import leaves a new record without users.
-fn is_in_use(record: &ClusterVolume) -> bool {
+pub(super) fn is_in_use(record: &ClusterVolume) -> bool {
     match record.state() {
         VolumeState::Removed => false,
         VolumeState::New => record.users.iter().any(|user| !user.former),
@@ -263,7 +263,7 @@ impl<S: ProjectSource> Finder<'_, S> {
     }
 }
 
-struct HashWriter(Sha256);
+pub(super) struct HashWriter(pub(super) Sha256);
 
 impl Write for HashWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -1,10 +1,9 @@
 //! Replaces the bind mount of a project path with the mount or copy that delivers it.
 
-use prost::Message;
 use shoal_compose::ProjectPath;
 use shoal_proto::v1::{
-    ContainerSpec, FileTree, Mount, MountType, PayloadKind, PayloadReference, PayloadSpec,
-    SourceMount, StackPayload, StackSpec, StackVolume, VolumeOptions, VolumeReplicas,
+    ContainerSpec, Mount, MountType, PayloadKind, PayloadReference, PayloadSpec, SourceMount,
+    StackPayload, StackSpec, StackVolume, VolumeOptions, VolumeReplicas,
 };
 
 use super::is_mount_of;
@@ -14,10 +13,13 @@ pub(super) fn apply(
     spec: &mut StackSpec,
     path: &ProjectPath,
     record: &SourceMount,
-    files: Option<&FileTree>,
+    files: Option<Vec<u8>>,
 ) {
     if !record.volume.is_empty() {
         mount_volume(spec, path, record);
+        if !record.digest.is_empty() {
+            copy(spec, path, record, files);
+        }
     } else if !record.host_path.is_empty() {
         bind_to_node(spec, path, record);
     } else {
@@ -74,7 +76,7 @@ fn mount_volume(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount) 
     }
 }
 
-fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: Option<&FileTree>) {
+fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: Option<Vec<u8>>) {
     let Some(container) = container_mut(spec, path) else { return };
     let (key, kind) = (&record.digest, PayloadKind::Files.into());
     container.mounts.retain(|mount| !is_mount_of(mount, path));
@@ -83,7 +85,8 @@ fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: O
         payload_id: key.clone(),
         name: key.clone(),
         target: path.target.clone(),
-        writable: !record.read_only,
+        writable: !record.read_only && record.volume.is_empty(),
+        merge: !record.volume.is_empty(),
         ..PayloadReference::default()
     });
     if !spec.payloads.iter().any(|one| one.key == *key) {
@@ -91,8 +94,8 @@ fn copy(spec: &mut StackSpec, path: &ProjectPath, record: &SourceMount, files: O
             key: key.clone(),
             spec: Some(PayloadSpec { kind, name: key.clone(), ..PayloadSpec::default() }),
             external: false,
-            data: files.map(Message::encode_to_vec).unwrap_or_default(),
             keep_data: files.is_none(),
+            data: files.unwrap_or_default(),
         });
     }
 }

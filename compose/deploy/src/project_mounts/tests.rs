@@ -16,6 +16,7 @@ fn cluster() -> Cluster<'static> {
         records: Vec::new(),
         previous: &[],
         relocates: false,
+        delivers_files: true,
     }
 }
 

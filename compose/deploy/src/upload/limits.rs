@@ -64,8 +64,14 @@ pub(super) fn check_project(project: &ComposeProject) -> Result<(), Status> {
     check("files", project.files.len(), MAX_ITEMS)?;
     check("variables", project.variables.len(), MAX_ITEMS)?;
     check("compose files", project.compose_files.len(), MAX_SELECTED)?;
+    check("env files", project.env_files.len(), MAX_SELECTED)?;
     check("profiles", project.profiles.len(), MAX_SELECTED)?;
-    let mut paths = project.files.iter().map(|file| &file.path).chain(&project.compose_files);
+    let mut paths = project
+        .files
+        .iter()
+        .map(|file| &file.path)
+        .chain(&project.compose_files)
+        .chain(&project.env_files);
     paths.try_for_each(|path| check_path(path))
 }
 

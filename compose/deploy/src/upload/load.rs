@@ -1,7 +1,7 @@
 //! Parses an upload and completes it from the deployed stack.
 
 use shoal_compose::{Errors, Stack};
-use shoal_proto::v1::{BuildDone, ComposeProject, StackSource};
+use shoal_proto::v1::{ComposeProject, StackSource};
 use shoal_rpc::client::Client;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::Status;
@@ -10,7 +10,7 @@ use super::limits::{self, Admission};
 use super::source::Upload;
 use super::trial;
 use crate::stored_source::fingerprint;
-use crate::{DeployError, DeployState, build};
+use crate::{DeployError, DeployState, ProjectSource};
 
 /// The project directory of a stack that has never been deployed from a real directory.
 const DIRECTORY: &str = "/uploaded-project";
@@ -58,6 +58,11 @@ impl Loader {
         &self.deployed.directory
     }
 
+    /// Makes the paths in a message relative, because the user does not see the directory.
+    pub(super) fn shorten(&self, message: &str) -> String {
+        crate::shorten_paths(self.directory(), message)
+    }
+
     /// Loads the project as the stack `name`, or under its own name if `name` is empty.
     pub(super) async fn load(
         &mut self,
@@ -76,7 +81,7 @@ impl Loader {
         }
         let (upload, mut stack) = self.parse(name).await?;
         crate::read_files(&upload, &mut stack)?;
-        keep_built_images(&mut stack, &upload.deployed)?;
+        check_builds(&upload, &stack)?;
         // The upload is a new version of the deployed files, so it removes what it deletes.
         stack.spec.source = match state.stack.source_id.as_str() {
             "" => SOURCE_ID.to_owned(),
@@ -103,22 +108,16 @@ impl Loader {
     }
 }
 
-/// Pins the images that were built for the deployed stack. An upload has no build contexts.
-fn keep_built_images(stack: &mut Stack, deployed: &StackSource) -> Result<(), DeployError> {
-    let (mut tags, mut results, mut errors) = (Vec::new(), Vec::new(), Errors::default());
-    for build in &stack.builds {
-        let wanted = fingerprint(build);
-        match deployed.builds.iter().find(|old| old.fingerprint == wanted) {
-            Some(old) => {
-                tags.push(build.spec.tags.first().cloned().unwrap_or_default());
-                results.push(BuildDone { digest: old.digest.clone(), ..BuildDone::default() });
-            }
-            None => errors.push(build.diagnostic(
-                "cannot build a new or changed image from an upload; run \"ctl stack deploy\", or \
-                 replace the build section with an image",
-            )),
-        }
+/// Fails unless every image was built for the deployed stack. An upload has no build contexts.
+fn check_builds(upload: &Upload, stack: &Stack) -> Result<(), DeployError> {
+    let mut errors = Errors::default();
+    for build in
+        stack.builds.iter().filter(|one| upload.pinned_image(one, &fingerprint(one)).is_none())
+    {
+        errors.push(build.diagnostic(
+            "cannot build a new or changed image from an upload; run \"ctl stack deploy\", or \
+             replace the build section with an image",
+        ));
     }
-    build::pin(stack, &tags, &results);
     errors.into_result(()).map_err(|errors| DeployError::InvalidBuild { errors })
 }

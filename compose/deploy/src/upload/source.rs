@@ -16,16 +16,21 @@ use tonic::Status;
 use super::limits::{self, MAX_READ_BYTES};
 use crate::build::{BuildContext, Job};
 use crate::stored_source::{DISABLE_ENV_FILE, ENV_FILE, absolute, relative};
-use crate::{ArchiveWriter, DeployError, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError};
+use crate::{
+    ArchiveWriter, DeployError, FileVisitor, MAX_TREE_SIZE, ProjectSource, SourceError, TreeError,
+};
 
 /// An uploaded project.
 pub(super) struct Upload {
     /// The source of the deployed stack, which supplies the directory and the omitted paths.
-    pub(super) deployed: StackSource,
+    deployed: StackSource,
     /// The files by absolute path.
     files: BTreeMap<String, ProjectFile>,
     compose_files: Vec<SourceFile>,
     variables: BTreeMap<String, String>,
+    /// The request's variables, without those of the env files.
+    overrides: BTreeMap<String, String>,
+    env_files: Vec<SourceFile>,
     profiles: Vec<String>,
     /// Paths of the files that the parser has read.
     texts: BTreeSet<String>,
@@ -38,7 +43,10 @@ impl Upload {
         let mut upload = Self::new(&source.project.take().unwrap_or_default(), source)?;
         let stack = crate::load(&upload, Some(name).filter(|name| !name.is_empty()))?;
         limits::check_stack(&stack)?;
-        let read = stack.texts.keys().chain(upload.compose_files.iter().map(|file| &file.path));
+        let read = stack
+            .texts
+            .keys()
+            .chain(upload.compose_files.iter().chain(&upload.env_files).map(|file| &file.path));
         upload.texts = read.map(|path| clean_path(path)).collect();
         Ok((upload, stack))
     }
@@ -50,6 +58,8 @@ impl Upload {
             files: BTreeMap::new(),
             compose_files: Vec::new(),
             variables: project.variables.clone(),
+            overrides: project.variables.clone(),
+            env_files: Vec::new(),
             profiles: project.profiles.clone(),
             texts: BTreeSet::new(),
             bytes_read: AtomicUsize::new(0),
@@ -67,7 +77,7 @@ impl Upload {
             let text = upload.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
             upload.compose_files.push(SourceFile::new(path, text));
         }
-        upload.read_env_file(&absolute(&dir, ENV_FILE))?;
+        upload.read_env_files(&project.env_files)?;
         if let (true, Some(list)) =
             (upload.profiles.is_empty(), upload.variables.get("COMPOSE_PROFILES"))
         {
@@ -78,15 +88,21 @@ impl Upload {
         Ok(upload)
     }
 
-    fn read_env_file(&mut self, path: &str) -> Result<(), DeployError> {
+    fn read_env_files(&mut self, names: &[String]) -> Result<(), DeployError> {
+        let dir = &self.deployed.directory;
+        let mut paths: Vec<String> = names.iter().map(|name| absolute(dir, name)).collect();
         let switch = self.variables.get(DISABLE_ENV_FILE).map(String::as_str);
-        if matches!(switch, Some("1" | "true")) || !self.files.contains_key(path) {
-            return Ok(());
+        if paths.is_empty() && !matches!(switch, Some("1" | "true")) {
+            paths
+                .extend(Some(absolute(dir, ENV_FILE)).filter(|path| self.files.contains_key(path)));
         }
-        let text = self.read_text(path).map_err(|error| invalid(path, 1, error))?;
         let mut all = BTreeMap::new();
-        dotenv::parse(&text, &mut all, &|name| self.variables.get(name).cloned())
-            .map_err(|error| invalid(path, error.line, error.source))?;
+        for path in paths {
+            let text = self.read_text(&path).map_err(|error| invalid(&path, 1, error))?;
+            dotenv::parse(&text, &mut all, &|name| self.variables.get(name).cloned())
+                .map_err(|error| invalid(&path, error.line, error.source))?;
+            self.env_files.push(SourceFile::new(path, text));
+        }
         all.append(&mut self.variables);
         self.variables = all;
         Ok(())
@@ -180,6 +196,18 @@ impl ProjectSource for Upload {
         }
     }
 
+    fn env_files(&self) -> Vec<SourceFile> {
+        self.env_files.clone()
+    }
+
+    fn overrides(&self) -> Option<&BTreeMap<String, String>> {
+        Some(&self.overrides)
+    }
+
+    fn pinned_image(&self, _: &ServiceBuild, fingerprint: &str) -> Option<&str> {
+        Some(&self.deployed.builds.iter().find(|old| old.fingerprint == fingerprint)?.digest)
+    }
+
     fn read_text(&self, path: &str) -> io::Result<String> {
         let text = String::from_utf8(self.read(path)?);
         text.map_err(|_| io::Error::new(ErrorKind::InvalidData, "the file is not valid UTF-8"))
@@ -237,12 +265,25 @@ impl ProjectSource for Upload {
         }))
     }
 
+    fn visit_files(&self, _: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
+        for entry in self.entries(path)? {
+            let Some(Content::Data(data)) = entry.content else { continue };
+            visit(
+                &String::from_utf8_lossy(&entry.path),
+                entry.mode,
+                data.len() as u64,
+                &mut &data[..],
+            )?;
+        }
+        Ok(())
+    }
+
     fn inherited(&self, path: &str) -> Option<&StackSource> {
         let path = clean_path(path);
         // Compose files and env files come back with every edit. They must not replace a deployed
-        // directory that happens to contain them.
-        let is_mounted = self.deployed_mount(&path).is_some();
-        let counts = |file: &str| !is_mounted || !self.texts.contains(file);
+        // directory that happens to contain them, and whose other files are not stored.
+        let is_omitted = self.deployed_mount(&path).is_some_and(|old| old.stored_digest.is_empty());
+        let counts = |file: &str| !is_omitted || !self.texts.contains(file);
         let is_uploaded = self.files.contains_key(&path) && counts(&path)
             || self.files_in(&path).any(|(name, _)| counts(&absolute(&path, name)));
         (!is_uploaded).then_some(&self.deployed)

@@ -82,6 +82,15 @@ pub(crate) struct Deploy {
     #[arg(long)]
     relocate_paths: bool,
 
+    /// Leave the cluster's copy of this mounted file or directory as it is, even if the project's
+    /// version has changed; PATH is relative to the project directory
+    #[arg(long, value_name = "PATH")]
+    keep_file: Vec<String>,
+
+    /// Deliver this mounted file or directory even if a task has changed the cluster's copy
+    #[arg(long, value_name = "PATH")]
+    overwrite_file: Vec<String>,
+
     #[command(flatten)]
     volume_replicas: VolumeReplicasFlag,
 
@@ -135,7 +144,10 @@ impl Deploy {
             bail!("invalid stack name {name}; did you mean -f {name}?");
         }
         let mut loaded = self.files.stack(self.name.as_deref())?;
-        read_files(&loaded.source, &mut loaded.stack)?;
+        // An export is completed from the cluster first.
+        if loaded.source.exported.is_none() {
+            read_files(&loaded.source, &mut loaded.stack)?;
+        }
         Ok(loaded)
     }
 
@@ -152,6 +164,10 @@ impl Deploy {
             resolve: self.resolve_image.into(),
             prune: self.orphan_policy(stack)? == OrphanPolicy::Remove,
             relocate_paths: self.relocate_paths,
+            files: shoal_proto::v1::FileChoices {
+                keep: self.keep_file.clone(),
+                overwrite: self.overwrite_file.clone(),
+            },
             volume_replicas: self.volume_replicas.choice(),
             send_credentials: self.with_registry_auth,
             is_upload: false,
@@ -159,6 +175,7 @@ impl Deploy {
             expected_revision: self.expected_revision,
         };
         stack.spec.source = source.source(client.is_remote)?;
+        super::exported::complete(client, source, stack).await?;
         let (name, started) = (stack.spec.name.clone(), Instant::now());
         let fetch = DeployState::fetch(client.clone(), name.clone());
         let build = async {

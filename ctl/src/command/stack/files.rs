@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use shoal_compose::{Diagnostic, LoadOptions, SourceFile, Stack, is_remote_file};
 
+use super::exported::{Exported, MANIFEST};
 use super::source_id;
 use super::variables::{self, Variables};
 use super::writable_dirs::project;
@@ -106,6 +107,10 @@ pub(crate) struct ProjectInput {
     profiles: Vec<String>,
     /// Env file warnings that have already been printed.
     reported: Vec<Diagnostic>,
+    /// The files that supplied variables.
+    pub(super) env_files: Vec<SourceFile>,
+    /// Set if `ctl stack export` wrote the project.
+    pub(super) exported: Option<Exported>,
 }
 
 impl ProjectInput {
@@ -119,7 +124,7 @@ impl ProjectInput {
         LoadOptions {
             project_name: name,
             default_name: &self.default_name,
-            working_dir: &self.dir,
+            working_dir: self.exported.as_ref().map_or(&self.dir, Exported::original_dir),
             environment: &self.environment,
             profiles: &self.profiles,
         }
@@ -133,7 +138,16 @@ impl ProjectInput {
     /// Returns a reader for the files that the compose files refer to.
     pub(super) fn reader(&self) -> impl Fn(&str) -> io::Result<String> + use<> {
         let untrusted = self.untrusted_dirs();
-        move |path| read_referenced(path, &untrusted)
+        let exported = self.exported.clone();
+        move |path| match &exported {
+            Some(exported) => read_referenced(&exported.locate(path), &untrusted),
+            None => read_referenced(path, &untrusted),
+        }
+    }
+
+    /// Returns where a path of the project is on this machine.
+    pub(super) fn locate(&self, path: &str) -> String {
+        self.exported.as_ref().map_or_else(|| path.to_owned(), |exported| exported.locate(path))
     }
 
     /// Identifies the deploy source by its files and profiles. Profiles are included so that
@@ -165,6 +179,43 @@ impl Files {
     }
 
     pub(crate) fn open(&self) -> anyhow::Result<ProjectInput> {
+        let cwd = WorkingDir::find()?;
+        let mut environment = variables::process_env(&cwd.dir);
+        let found = match self.is_default() && self.project_directory.is_none() {
+            true => cwd
+                .dir
+                .ancestors()
+                .find(|dir| {
+                    DEFAULT_FILES.iter().chain([&MANIFEST]).any(|name| dir.join(name).exists())
+                })
+                .map(Path::to_path_buf),
+            false => self.dir_of(&cwd, &self.file).ok(),
+        };
+        let Some(exported) = found.as_deref().map(Exported::find).transpose()?.flatten() else {
+            return self.open_with(environment);
+        };
+        // The manifest supplies the options with which the project was deployed.
+        let or = |given: &[PathBuf], saved: &[String]| match given {
+            [] => saved.iter().map(|path| exported.locate(path).into()).collect(),
+            _ => given.to_vec(),
+        };
+        let saved = &exported.manifest;
+        let files = Self {
+            file: or(&self.file, &saved.compose_files),
+            env_file: or(&self.env_file, &saved.env_files),
+            profile: if self.profile.is_empty() {
+                saved.profiles.clone()
+            } else {
+                self.profile.clone()
+            },
+            project_directory: found,
+        };
+        exported.add_variables(&mut environment);
+        let opened = files.open_with(environment)?;
+        Ok(ProjectInput { exported: Some(exported), ..opened })
+    }
+
+    fn open_with(&self, process_env: Variables) -> anyhow::Result<ProjectInput> {
         let is_fetched =
             |file: &&PathBuf| is_remote_file(&file.to_string_lossy()) && !file.exists();
         if let Some(file) = self.file.iter().find(is_fetched) {
@@ -172,7 +223,15 @@ impl Files {
             bail!("{} {rule}; download it and pass its path with -f", file.display());
         }
         let cwd = WorkingDir::find()?;
-        let process_env = variables::process_env(&cwd.dir);
+        let mut read_env_files = Vec::new();
+        let mut record = |path: &Path, file: io::Result<File>| -> io::Result<String> {
+            let (file, path) = (file?, cwd.absolute(path).display().to_string());
+            // A pipe has no path to store, and often comes from a password manager.
+            let is_regular = file.metadata()?.is_file();
+            let text = text(file)?;
+            read_env_files.extend(is_regular.then(|| SourceFile::new(path, text.as_str())));
+            Ok(text)
+        };
         let env_files = match self.env_file.as_slice() {
             [] => cwd.resolve_logical(&variables::named_files(&process_env)),
             files => cwd.resolve_logical(files),
@@ -188,8 +247,8 @@ impl Files {
                     !self.env_file.is_empty() || (!env_files.is_empty() && path.is_absolute())
                 };
                 let mut read = |path: &Path| match is_explicit(path) {
-                    true => text(untrusted.open_file(path)?),
-                    false => text(untrusted.open_implicit_file(path)?),
+                    true => record(path, untrusted.open_file(path)),
+                    false => record(path, untrusted.open_implicit_file(path)),
                 };
                 let environment = variables::with_env_files(
                     process_env,
@@ -204,8 +263,8 @@ impl Files {
             files @ [first, ..] => {
                 let untrusted = project(first);
                 let mut read = |path: &Path| match env_files.is_empty() {
-                    true => text(untrusted.open_implicit_file(path)?),
-                    false => text(untrusted.open_file(path)?),
+                    true => record(path, untrusted.open_implicit_file(path)),
+                    false => record(path, untrusted.open_file(path)),
                 };
                 let environment = variables::with_env_files(
                     process_env,
@@ -222,9 +281,10 @@ impl Files {
         // If the compose file is in another directory, that directory's `.env` supplies the
         // remaining variables.
         if dir != initial_dir && env_files.is_empty() {
-            let mut read = |path: &Path| text(open_discovered(path)?);
+            let mut read = |path: &Path| record(path, open_discovered(path));
             environment =
                 variables::with_env_files(environment, &[], &dir, &mut read, &mut reported)?;
+            read_env_files.reverse();
         }
         reported.iter().for_each(warn);
         let named = environment.get("COMPOSE_PROFILES").into_iter().flat_map(|it| it.split(','));
@@ -241,6 +301,8 @@ impl Files {
             environment,
             profiles,
             reported,
+            env_files: read_env_files,
+            exported: None,
         })
     }
 
@@ -260,7 +322,7 @@ impl Files {
 
 /// Opens a project file that no option named, refusing another user's file in a shared directory
 /// such as /tmp.
-fn open_discovered(path: &Path) -> io::Result<File> {
+pub(super) fn open_discovered(path: &Path) -> io::Result<File> {
     project(path).open_implicit_file(path)
 }
 
@@ -375,6 +437,8 @@ impl LoadedStack {
             environment: Variables::new(),
             profiles: Vec::new(),
             reported: Vec::new(),
+            env_files: Vec::new(),
+            exported: None,
         };
         Self { stack: shoal_deploy::load(&source, None).unwrap(), source }
     }
@@ -423,6 +487,8 @@ mod tests {
                 environment: Variables::new(),
                 profiles: profiles.iter().map(|profile| (*profile).to_owned()).collect(),
                 reported: Vec::new(),
+                env_files: Vec::new(),
+                exported: None,
             };
             opened.source(false).unwrap()
         };

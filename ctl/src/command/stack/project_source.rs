@@ -4,15 +4,19 @@ mod archive;
 pub(super) mod build_job;
 mod file_tree;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use shoal_compose::{LoadOptions, ServiceBuild, SourceFile, Stack};
-use shoal_deploy::{ArchiveWriter, DeployError, ProjectSource, SourceError, TreeError};
-use shoal_proto::v1::{FileTree, RegistryAuth};
+use shoal_deploy::{
+    ArchiveWriter, DeployError, FileVisitor, ProjectSource, SourceError, TreeError,
+};
+use shoal_proto::v1::{FileTree, RegistryAuth, StackSource};
 
+use super::exported::MANIFEST;
 use super::files::ProjectInput;
 use super::writable_dirs::WritableMounts;
 use crate::command::build::context::Source;
@@ -27,7 +31,27 @@ impl ProjectSource for ProjectInput {
     type Context = Source;
 
     fn compose_files(&self) -> Vec<SourceFile> {
-        self.sources.clone()
+        self.exported
+            .as_ref()
+            .map_or_else(|| self.sources.clone(), |one| one.with_original_paths(&self.sources))
+    }
+
+    fn env_files(&self) -> Vec<SourceFile> {
+        self.exported
+            .as_ref()
+            .map_or_else(|| self.env_files.clone(), |one| one.with_original_paths(&self.env_files))
+    }
+
+    fn overrides(&self) -> Option<&BTreeMap<String, String>> {
+        Some(&self.exported.as_ref()?.manifest.variables)
+    }
+
+    fn pinned_image(&self, build: &ServiceBuild, fingerprint: &str) -> Option<&str> {
+        self.exported.as_ref()?.pinned_image(build, fingerprint)
+    }
+
+    fn inherited(&self, path: &str) -> Option<&StackSource> {
+        self.exported.as_ref()?.inherited(path)
     }
 
     fn load_options<'a>(&'a self, name: Option<&'a str>) -> LoadOptions<'a> {
@@ -39,7 +63,7 @@ impl ProjectSource for ProjectInput {
     }
 
     fn read_file(&self, stack: &Stack, path: &str, limit: usize) -> io::Result<Vec<u8>> {
-        let file = WritableMounts::from_stack(stack).open_or_warn(path)?;
+        let file = WritableMounts::from_stack(stack).open_or_warn(&self.locate(path))?;
         if file.metadata()?.is_dir() {
             return Err(ErrorKind::IsADirectory.into());
         }
@@ -47,7 +71,15 @@ impl ProjectSource for ProjectInput {
     }
 
     fn is_dir(&self, path: &str) -> io::Result<bool> {
-        Ok(fs::metadata(path)?.is_dir())
+        let deployed = self.inherited(path).and_then(|old| {
+            old.mounts
+                .iter()
+                .find(|mount| shoal_deploy::absolute(&old.directory, &mount.path) == path)
+        });
+        deployed.map_or_else(
+            || Ok(fs::metadata(self.locate(path))?.is_dir()),
+            |mount| Ok(!mount.is_file),
+        )
     }
 
     fn is_modified_since(&self, path: &str, time: SystemTime) -> bool {
@@ -62,18 +94,32 @@ impl ProjectSource for ProjectInput {
     }
 
     fn read_tree(&self, stack: &Stack, path: &str) -> Result<FileTree, TreeError> {
+        if self.inherited(path).is_some() {
+            return Err(TreeError::Missing);
+        }
         let found = WritableMounts::from_stack(stack)
             .untrusted_dirs()
-            .resolve(Path::new(path), ResolveMode::Follow);
+            .resolve(Path::new(&self.locate(path)), ResolveMode::Follow);
         let found = found.map_err(|error| TreeError::Unreadable { why: error.to_string() })?;
         if is_in_volume(&found.real) {
             return Err(TreeError::InVolume);
         }
-        file_tree::read(&found)
+        let mut tree = file_tree::read(&found)?;
+        tree.entries.retain(|entry| entry.path != MANIFEST.as_bytes());
+        Ok(tree)
+    }
+
+    fn visit_files(&self, stack: &Stack, path: &str, visit: FileVisitor<'_>) -> io::Result<()> {
+        let untrusted = WritableMounts::from_stack(stack).untrusted_dirs();
+        archive::visit_files(
+            &untrusted.resolve(Path::new(&self.locate(path)), ResolveMode::Follow)?,
+            visit,
+        )
     }
 
     fn archive(&self, stack: &Stack, path: &str, with_times: bool) -> io::Result<ArchiveWriter> {
-        let (path, mounts) = (Path::new(path), WritableMounts::from_stack(stack));
+        let path = self.locate(path);
+        let (path, mounts) = (Path::new(&path), WritableMounts::from_stack(stack));
         let found = mounts.untrusted_dirs().resolve(path, ResolveMode::Follow)?;
         archive::open(&found, path.file_name().unwrap_or_default().into(), with_times)
     }
@@ -87,6 +133,10 @@ impl ProjectSource for ProjectInput {
     }
 
     fn boot_id(&self) -> Option<String> {
+        // The data stays where it is, even if an export is deployed on a node.
+        if self.exported.is_some() {
+            return None;
+        }
         Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
     }
 
@@ -99,7 +149,11 @@ impl ProjectSource for ProjectInput {
         stack: &Stack,
         builds: &[&ServiceBuild],
     ) -> Vec<Result<Job, SourceError>> {
-        let untrusted = build_job::untrusted_dirs(stack, builds);
+        let locate = |build: &&ServiceBuild| {
+            self.exported.as_ref().map_or_else(|| (*build).clone(), |one| one.locate_build(build))
+        };
+        let builds: Vec<ServiceBuild> = builds.iter().map(locate).collect();
+        let untrusted = build_job::untrusted_dirs(stack, &Vec::from_iter(&builds));
         builds.iter().map(|build| Ok(build_job::job(build, &untrusted)?)).collect()
     }
 }

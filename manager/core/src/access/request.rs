@@ -246,7 +246,9 @@ impl Policy<'_> {
             | "CancelVolumeOperation"
             | "ResetVolume"
             | "RemoveClusterVolume" => {}
-            "ExportVolume" | "RemoveVolume" => self.check_volume(&target(message)?)?,
+            "CompareVolumeFiles" | "ExportVolume" | "RemoveVolume" => {
+                self.check_volume(&target(message)?)?
+            }
             "BackUpVolume" => {
                 let request = v1::BackUpVolumeRequest::decode(message)?;
                 self.check_repository(request.repository.as_ref())?;

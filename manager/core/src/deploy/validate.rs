@@ -329,6 +329,12 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
             let rule = format!("{kind} {name}: invalid variable name {:?}", used.env);
             return Err(invalid(object, rule));
         }
+        if used.merge && (kind != shoal_proto::v1::PayloadKind::Files || !used.env.is_empty()) {
+            return Err(invalid(
+                object,
+                format!("{kind} {name}: only project files can be merged into a volume"),
+            ));
+        }
         if used.mode > 0o7777 {
             let rule = format!("{kind} {name}: invalid file mode {:o}", used.mode);
             return Err(invalid(object, rule));

@@ -20,6 +20,7 @@ pub(super) enum Rejection {
     Unschedulable(NodeCondition),
     Encryption,
     LogRetention,
+    Outdated,
     Platform,
     Cpu,
     Memory,
@@ -67,6 +68,9 @@ impl Rejection {
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
             Self::LogRetention => {
                 format!("{} an upgrade for the log retention options", verb("needs", "need"))
+            }
+            Self::Outdated => {
+                format!("{} an upgrade to deliver project files", verb("needs", "need"))
             }
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
@@ -136,6 +140,7 @@ pub(super) fn eligibility(
 ) -> Option<Rejection> {
     node(kind, load)
         .or_else(|| log_retention(task, load))
+        .or_else(|| version(task, load))
         .or_else(|| colocation(kind, load))
         .or_else(|| volume(kind, load))
         .or_else(|| neighbors(kind, task, load, handed_over))
@@ -145,6 +150,7 @@ pub(super) fn eligibility(
 pub(super) fn ignoring_data(kind: &TaskGroup, task: &Task, load: &NodeLoad) -> Option<Rejection> {
     node(kind, load)
         .or_else(|| log_retention(task, load))
+        .or_else(|| version(task, load))
         .or_else(|| neighbors(kind, task, load, None))
         .or_else(|| capacity(task, load, None))
 }
@@ -173,6 +179,13 @@ fn neighbors(
 /// Returns the tasks on this node that the new task will replace.
 pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
     handed_over.map(|handed_over| handed_over.older.as_slice()).unwrap_or_default()
+}
+
+/// Rejects an agent that cannot merge the task's project files into their volume.
+fn version(task: &Task, load: &NodeLoad) -> Option<Rejection> {
+    let is_outdated = !Feature::ProjectFiles.is_in(load.node.description.protocol)
+        && task.spec.container().payloads.iter().any(|used| used.merge);
+    is_outdated.then_some(Rejection::Outdated)
 }
 
 fn ready(load: &NodeLoad) -> Option<Rejection> {

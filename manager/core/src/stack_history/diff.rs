@@ -176,7 +176,8 @@ pub(super) fn between(
     reveal: bool,
 ) -> Vec<ObjectDiff> {
     let variables = sources.into_iter().filter_map(super::project).flat_map(|one| &one.variables);
-    let sensitive = variables.filter(|(name, value)| {
+    let of_files = sources.into_iter().flatten().flat_map(|one| &one.file_variables);
+    let sensitive = variables.chain(of_files).filter(|(name, value)| {
         let name = name.to_ascii_uppercase();
         value.len() >= MIN_MASKED_LEN && SENSITIVE_WORDS.iter().any(|word| name.contains(word))
     });

@@ -260,6 +260,7 @@ const VOLUMES: &[Method] = &[
     rpc("CreateVolume", Operator, Node),
     rpc("ListVolumes", Operator, FanOut).viewer(),
     rpc("ListMountChanges", Operator, Node).viewer(),
+    rpc("CompareVolumeFiles", Operator, Node).idempotent().deployer().audit(Audit::Never),
     rpc("ReadSnapshots", Operator, Node).cancel_on_disconnect(),
     rpc("InspectVolume", Operator, Node).viewer(),
     rpc("RemoveVolume", Operator, Node).deployer(),

@@ -46,6 +46,16 @@ export async function deployFromEditor(ui: Dashboard) {
 
   await ui.edit(SHOP);
   await ui.page.locator(".cm-lintRange-error").waitFor({ state: "detached" });
+  await ui.button("Add file").click();
+  await ui.field("Path").fill("notes.txt");
+  await ui.confirm("Add");
+  await ui.button("Rename file").click();
+  await ui.field("New path").fill("app.conf");
+  await ui.confirm("Rename");
+  await ui.button("app.conf").waitFor();
+  await ui.button("Delete file").click();
+  await ui.confirm("Delete");
+  await ui.button("app.conf").waitFor({ state: "detached" });
   // The draft survives a visit to another page.
   await ui.link("Nodes").click();
   await ui.page.goBack();

@@ -1,11 +1,12 @@
-//! Packs a project path into a tar archive, from which a volume is filled.
+//! Reads a project path for its volume: as a tar archive to fill it, and file by file to update it.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Stat, fstat};
-use shoal_deploy::ArchiveWriter;
-use shoal_files::{Packer, SafeDir, Source, Walk, regular_at};
+use rustix::fs::{FileType, Stat, fstat};
+use shoal_deploy::{ArchiveWriter, FileVisitor};
+use shoal_files::{Packer, SafeDir, Source, Walk, kind, regular_at};
 
 use crate::host::untrusted_path::ResolvedPath;
 
@@ -29,6 +30,32 @@ pub(super) fn open(
         }
         Err(error) => Err(error),
     }
+}
+
+/// Visits a file, or the regular files below a directory whose paths are valid UTF-8.
+pub(super) fn visit_files(found: &ResolvedPath, visit: FileVisitor<'_>) -> io::Result<()> {
+    let mut visit = |name: &str, file: Option<File>| {
+        let Some(mut file) = file else { return Ok(()) };
+        let (mode, size) =
+            (shoal_files::platform::mode_bits(&fstat(&file)?), file.metadata()?.len());
+        visit(name, mode, size, &mut file)
+    };
+    let itself = found.fd_path()?;
+    let root = match SafeDir::from_path(&itself) {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => {
+            return visit("", regular_at(&itself)?);
+        }
+        opened => opened?,
+    };
+    let mut walk = Walk::new(&root);
+    while let Some(entry) = walk.next()? {
+        if kind(&entry.stat) == FileType::RegularFile
+            && let Some(name) = entry.path.to_str().filter(|name| *name != super::MANIFEST)
+        {
+            visit(name, entry.dir.open_file_checked(&entry.name)?)?;
+        }
+    }
+    Ok(())
 }
 
 fn pack_dir(root: &SafeDir, with_times: bool, output: &mut dyn Write) -> io::Result<()> {

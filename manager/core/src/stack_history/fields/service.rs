@@ -102,7 +102,7 @@ fn add_payloads(payloads: &[PayloadReference], fields: &mut Fields) {
             PayloadKind::Files => json!({
                 "target": used.target,
                 "payloadId": used.name,
-                "readOnly": (!used.writable).then_some(true),
+                "readOnly": (!used.writable && !used.merge).then_some(true),
             }),
             _ => to_json(used),
         });

@@ -13,8 +13,10 @@ import { showToast } from "@/ui/Toasts";
 import { Drift } from "@/views/stacks/Drift";
 import { DeployDialog } from "./DeployDialog";
 import { type Draft, loadDraft, useDraft } from "./draft";
+import { FileConflicts } from "./FileConflicts";
 import { ProjectEditor } from "./ProjectEditor";
-import { DeploySettings, Problems, Variables } from "./panels";
+import { DeploySettings, Problems } from "./panels";
+import { Variables } from "./Variables";
 
 const VALIDATION_DELAY_MS = 400;
 
@@ -47,8 +49,10 @@ function DeployForm({ original }: { original: Draft }) {
   const isBlank = project.files.every(({ content }) => content.length === 0);
   const settled = useDebounced(draft, VALIDATION_DELAY_MS);
   const validation = useQuery(
-    async (call) =>
-      isBlank ? [] : (await api.projects.validateProject({ stack, project }, call)).diagnostics,
+    async (call) => ({
+      draft,
+      result: isBlank ? undefined : await api.projects.validateProject({ stack, project }, call),
+    }),
     [],
     { version: settled },
   );
@@ -56,13 +60,17 @@ function DeployForm({ original }: { original: Draft }) {
   const [planned, setPlanned] = useState<{
     project: ComposeProject;
     diagnostics: ProjectDiagnostic[];
+    refused: boolean;
   }>();
-  const diagnostics = (planned?.project === project ? planned.diagnostics : validation.data) ?? [];
+  const diagnostics =
+    (planned?.project === project ? planned.diagnostics : validation.data?.result?.diagnostics) ??
+    [];
+  const isRefused = planned?.refused && validation.data?.result?.valid;
   const planning = useAction();
 
   const review = async () => {
     const response = await api.projects.planProject({ stack, project, options, reveal: true });
-    setPlanned({ project, diagnostics: response.diagnostics });
+    setPlanned({ project, diagnostics: response.diagnostics, refused: !response.plan });
     if (response.plan)
       openDialog(<DeployDialog draft={draft} plan={response.plan} onDeployed={discard} />);
     else showToast("Fix the errors in the compose file first");
@@ -101,7 +109,19 @@ function DeployForm({ original }: { original: Draft }) {
         />
         <div class="column">
           <DeploySettings draft={draft} isNew={!original.stack} onChange={update} />
-          {!isBlank && <Problems diagnostics={diagnostics} error={validation.error} />}
+          {!isBlank && (
+            <Problems
+              diagnostics={diagnostics}
+              error={validation.error}
+              pending={validation.data?.draft !== draft}
+            />
+          )}
+          {(isRefused || options.files) && (
+            <FileConflicts
+              choices={options.files}
+              onChange={(files) => update({ options: { ...options, files } })}
+            />
+          )}
           <Variables project={project} onChange={(changed) => update({ project: changed })} />
         </div>
       </div>

@@ -13,12 +13,15 @@ import { user } from "@/state/user";
 
 export const DEFAULT_FILE = "compose.yaml";
 
+/** The mounted paths whose copy in the cluster is kept or overwritten. */
+export type FileChoices = Record<"keep" | "overwrite", string[]>;
+
 export interface Draft {
   stack: string;
   /** The revision that the edits started from, or 0 for a new stack. */
   baseRevision: bigint;
   project: ComposeProject;
-  options: { prune: boolean; resolveImages: boolean };
+  options: { prune: boolean; resolveImages: boolean; files?: FileChoices };
 }
 
 const drafts = signal<Record<string, Draft | undefined>>({});
@@ -29,6 +32,26 @@ addEventListener("beforeunload", (event) => {
 
 export function fileText(file?: ProjectFile): string {
   return new TextDecoder().decode(file?.content);
+}
+
+/** Returns whether the editor can show `file` and save it without damage. */
+export function isText(file?: ProjectFile): boolean {
+  try {
+    return !new TextDecoder("utf-8", { fatal: true }).decode(file?.content).includes("\0");
+  } catch {
+    return false;
+  }
+}
+
+/** Returns a copy of `project` with the file `from` renamed, or deleted if there is no new path. */
+export function withoutFile(project: ComposeProject, from: string, to?: string): ComposeProject {
+  const rename = (path: string) => (path !== from ? [path] : to ? [to] : []);
+  return {
+    ...project,
+    files: project.files.flatMap((file) => rename(file.path).map((path) => ({ ...file, path }))),
+    composeFiles: project.composeFiles.flatMap(rename),
+    envFiles: project.envFiles.flatMap(rename),
+  };
 }
 
 /** Returns a copy of `project` in which the file at `path` exists and contains `text`. */

@@ -1,11 +1,10 @@
 // The cards beside the compose editor.
 
 import { CircleAlertIcon, CircleCheckIcon, TriangleAlertIcon } from "lucide-preact";
-import { type ComposeProject, DiagnosticSeverity, type ProjectDiagnostic } from "@/generated";
-import { plural } from "@/model/format";
+import { DiagnosticSeverity, type ProjectDiagnostic } from "@/generated";
 import { isAdmin, user } from "@/state/user";
 import { Card } from "@/ui/Card";
-import { Checkbox, InputField, TextField } from "@/ui/fields";
+import { Checkbox, InputField } from "@/ui/fields";
 import { Message } from "@/ui/text";
 import type { Draft } from "./draft";
 
@@ -21,7 +20,7 @@ export function DeploySettings({
   const hint = isAdmin()
     ? "Required, unless the compose file has a top-level name."
     : `Your role allows: ${user.value?.access?.stacks.join(", ")}`;
-  const toggle = (name: keyof Draft["options"]) => ({
+  const toggle = (name: "prune" | "resolveImages") => ({
     checked: options[name],
     onChange: () => onChange({ options: { ...options, [name]: !options[name] } }),
   });
@@ -47,9 +46,12 @@ export function DeploySettings({
 export function Problems({
   diagnostics,
   error,
+  pending,
 }: {
   diagnostics: ProjectDiagnostic[];
   error?: string;
+  /** Whether the latest edit has not been validated yet. */
+  pending: boolean;
 }) {
   return (
     <Card title="Problems">
@@ -74,50 +76,14 @@ export function Problems({
             </div>
           </li>
         ))}
-        {!error && diagnostics.length === 0 && (
+        {!error && pending && diagnostics.length === 0 && <li class="muted">Checking…</li>}
+        {!error && !pending && diagnostics.length === 0 && (
           <li class="muted" data-tone="good">
             <CircleCheckIcon />
             No problems found
           </li>
         )}
       </ul>
-    </Card>
-  );
-}
-
-/** Edits the variables that were stored with the stack. They start hidden, as some are secrets. */
-export function Variables({
-  project,
-  onChange,
-}: {
-  project: ComposeProject;
-  onChange: (project: ComposeProject) => void;
-}) {
-  const { variables } = project;
-  const names = Object.keys(variables).sort();
-  if (names.length === 0) return null;
-  return (
-    <Card title="Variables" padded>
-      <details>
-        <summary>Show {plural(names.length, "value")}</summary>
-        <div class="column">
-          <small>These values override an .env file.</small>
-          {names.map((name) => (
-            <TextField
-              key={name}
-              label={name}
-              rows={1}
-              value={variables[name]}
-              onInput={(event) =>
-                onChange({
-                  ...project,
-                  variables: { ...variables, [name]: event.currentTarget.value },
-                })
-              }
-            />
-          ))}
-        </div>
-      </details>
     </Card>
   );
 }

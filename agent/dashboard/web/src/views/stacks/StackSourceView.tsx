@@ -7,7 +7,7 @@ import { CopyButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { useUrlState } from "@/ui/fields";
 import { Empty, Loaded } from "@/ui/states";
-import { fileText } from "@/views/deploy/draft";
+import { fileText, isText } from "@/views/deploy/draft";
 import { LazyEditor } from "@/views/deploy/ProjectEditor";
 
 export function StackSourceView({ stack }: { stack: Stack }) {
@@ -27,20 +27,34 @@ export function StackSourceView({ stack }: { stack: Stack }) {
   return (
     <Loaded query={query}>
       {({ project }) =>
-        project?.files.map((file) => (
-          <Card
-            key={`${revision}/${file.path}`}
-            title={file.path}
-            actions={
-              <span class="row muted">
-                Revision {revision}
-                <CopyButton text={fileText(file)} />
-              </span>
-            }
-          >
-            <LazyEditor label={file.path} text={fileText(file)} />
-          </Card>
-        )) ?? missing
+        project ? (
+          <>
+            <p class="muted">
+              To download the current project with its variables, run{" "}
+              <code>ctl stack export {name} DIR</code>.
+            </p>
+            {project.files.map((file) => (
+              <Card
+                key={`${revision}/${file.path}`}
+                title={file.path}
+                actions={
+                  <span class="row muted">
+                    Revision {revision}
+                    {isText(file) && <CopyButton text={fileText(file)} />}
+                  </span>
+                }
+              >
+                {isText(file) ? (
+                  <LazyEditor label={file.path} text={fileText(file)} />
+                ) : (
+                  <p class="footnote">This is a binary file.</p>
+                )}
+              </Card>
+            ))}
+          </>
+        ) : (
+          missing
+        )
       }
     </Loaded>
   );

@@ -1,0 +1,97 @@
+//! Delivers a task's version of the project files to its volumes. Because the version is part of
+//! the spec, an update delivers new files and a rollback restores the old files.
+
+use prost::Message;
+use shoal_proto::v1::{
+    CompareVolumeFilesRequest, FileAction, MountType, PayloadReference, Task, TaskState,
+    VolumeFiles,
+};
+
+use super::secrets_configs::assigned_payload;
+use crate::node::Node;
+use crate::span;
+
+/// Maximum number of files per mount that a task's status names.
+const MAX_WARNINGS: usize = 5;
+
+fn merged(task: &Task) -> impl Iterator<Item = &PayloadReference> {
+    task.spec().container().payloads.iter().filter(|used| used.merge)
+}
+
+/// Returns the files for each mount target. A reference whose mount was removed has no effect.
+fn deliveries(
+    node: &Node,
+    task: &Task,
+) -> anyhow::Result<Vec<(String, CompareVolumeFilesRequest)>> {
+    let mut all = Vec::new();
+    for used in merged(task) {
+        let mut mounts = task.spec().container().mounts.iter();
+        let mount =
+            mounts.find(|one| one.r#type() == MountType::Volume && one.target == used.target);
+        let claim = task.volume_claims.iter().find(|claim| claim.target == used.target);
+        let Some(mount) = mount else { continue };
+        let request = CompareVolumeFilesRequest {
+            name: claim.map_or(&mount.source, |claim| &claim.name).clone(),
+            subpath: mount.subpath.clone(),
+            files: Some(VolumeFiles::decode(&*assigned_payload(node, used)?.data)?),
+            ..CompareVolumeFilesRequest::default()
+        };
+        all.push((used.target.clone(), request));
+    }
+    Ok(all)
+}
+
+/// Writes the files that have changed in the project, and that no task has changed.
+pub(super) async fn deliver(node: &Node, task: &Task) -> anyhow::Result<()> {
+    for (_, request) in deliveries(node, task)? {
+        let node = node.clone();
+        span::spawn_blocking(move || node.volumes.deliver_files(&request)).await??;
+    }
+    Ok(())
+}
+
+/// Adds a line to `warnings` for each changed file that [`deliver`] will skip. A deploy stops for
+/// such a file, but a rollback must go on. Errors are left to [`deliver`].
+pub(super) async fn warn(node: &Node, task: &Task, warnings: &mut String) {
+    for (target, request) in deliveries(node, task).unwrap_or_default() {
+        let node = node.clone();
+        let compared = span::spawn_blocking(move || node.volumes.compare_files(&request)).await;
+        let Ok(Ok(actions)) = compared else { continue };
+        let skipped = actions.into_iter().filter_map(|(path, action)| match action {
+            FileAction::Conflict => Some((path, "a task has changed it")),
+            FileAction::TooLarge => Some((path, "the mounted path is too large")),
+            _ => None,
+        });
+        for (path, reason) in skipped.take(MAX_WARNINGS) {
+            let (path, start) =
+                (format!("{target}/{path}"), if warnings.is_empty() { "" } else { "\n" });
+            *warnings += &format!(
+                "{start}{} keeps its contents, because {reason}",
+                path.trim_end_matches('/')
+            );
+        }
+    }
+}
+
+/// Restores the files of a task that outlives `ended`. When a start-first update is rolled back,
+/// the old task keeps running, so no start would restore its files.
+pub(super) async fn restore_after(node: &Node, ended: &Task) {
+    if merged(ended).next().is_none() {
+        return;
+    }
+    let mut others = super::all(node);
+    others.retain(|one| {
+        one.service_id == ended.service_id
+            && one.id != ended.id
+            && one.desired_state() <= TaskState::Running
+    });
+    let is_running = |one: &&Task| {
+        node.statuses.status(&one.id).is_some_and(|status| status.state() == TaskState::Running)
+    };
+    if !others.iter().any(|one| merged(one).eq(merged(ended)))
+        && let Some(survivor) = others.iter().find(is_running)
+        && let Err(error) = deliver(node, survivor).await
+    {
+        tracing::warn!(task.id = survivor.id, %error, "cannot restore the task's project files");
+    }
+}

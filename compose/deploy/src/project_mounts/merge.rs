@@ -1,0 +1,317 @@
+//! Checks that the changed files of writable project paths can be delivered (decision 0083).
+//!
+//! Tasks write the files when they start. A deploy only asks the volumes' nodes what the tasks
+//! would do, and stops if a change on either side would be lost.
+
+use std::time::Duration;
+
+use prost::Message;
+use shoal_compose::{Errors, ProjectPath, Stack};
+use shoal_proto::v1::{CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount};
+use shoal_rpc::client::Client;
+use tokio::task::JoinSet;
+use tonic::{Code, Status};
+
+use super::{Cluster, volume_files};
+use crate::stored_source::{absolute, below, mounted, relative};
+use crate::{DeployError, Event, ProjectSource};
+
+/// How long a node may take to compare one path.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of files that a message names.
+const MAX_NAMED: usize = 5;
+
+/// One mount of a project path that a volume holds.
+struct Merge {
+    path: ProjectPath,
+    request: CompareVolumeFilesRequest,
+    /// The node that has the volume, unless the volume is new.
+    node: Option<String>,
+    /// Whether the files differ from those of the previous deploy.
+    is_changed: bool,
+    /// Whether missing files were deleted on purpose, and a rollback can restore them. Otherwise,
+    /// this may be a checkout that never had them.
+    may_delete: bool,
+}
+
+/// The project paths whose copies in the cluster may differ from the project.
+#[derive(Default)]
+pub(crate) struct Merges {
+    volumes: Vec<Merge>,
+    /// Changed paths that services mount from a node's checkout, which Shoal never writes to.
+    on_hosts: Vec<ProjectPath>,
+}
+
+impl Merges {
+    /// Sets the digest of a mount in a volume, and returns the data of its payload. A path that
+    /// cannot be read keeps the payload of the previous deploy.
+    pub(super) fn add(
+        &mut self,
+        source: &impl ProjectSource,
+        stack: &Stack,
+        cluster: &Cluster<'_>,
+        path: &ProjectPath,
+        record: &mut SourceMount,
+        notices: &mut Vec<Event>,
+    ) -> Option<Vec<u8>> {
+        let old = cluster
+            .previous
+            .iter()
+            .find(|old| old.volume == record.volume && old.subpath == record.subpath);
+        record.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
+        source.is_dir(&path.path).ok()?;
+        let files = match cluster.delivers_files {
+            true => volume_files::read(source, stack, &path.path),
+            false => Err(std::io::Error::other("some nodes need an upgrade")),
+        };
+        let untracked = |error: &std::io::Error| {
+            notices
+                .push(Event::PathUntracked { path: path.path.clone(), reason: error.to_string() })
+        };
+        let files = files.inspect_err(untracked).ok()?;
+        if files.files.is_empty() && record.digest.is_empty() {
+            return None;
+        }
+        let previous = std::mem::replace(&mut record.digest, volume_files::digest(&files));
+        let volume = cluster
+            .records
+            .iter()
+            .find(|one| one.name == record.volume && super::remote::is_in_use(one));
+        let data = files.encode_to_vec();
+        self.volumes.push(Merge {
+            path: path.clone(),
+            node: volume.map(|volume| volume.node_id.clone()).filter(|id| !id.is_empty()),
+            is_changed: previous != record.digest,
+            may_delete: old.is_some_and(|old| !old.stored_digest.is_empty())
+                && files.files.iter().any(|file| !file.path.starts_with('.')),
+            request: CompareVolumeFilesRequest {
+                name: record.volume.clone(),
+                subpath: record.subpath.clone(),
+                files: Some(files),
+                ..CompareVolumeFilesRequest::default()
+            },
+        });
+        Some(data)
+    }
+
+    /// Notes a path that stays on a node, if the project has changed it since the deploy of `old`.
+    pub(super) fn add_host_path(
+        &mut self,
+        source: &impl ProjectSource,
+        stack: &Stack,
+        path: &ProjectPath,
+        old: Option<&SourceMount>,
+    ) {
+        let is_changed = match old.filter(|old| !old.stored_digest.is_empty()) {
+            Some(old) => mounted::read(source, stack, &path.path)
+                .is_none_or(|files| mounted::digest(&files) != old.stored_digest),
+            // A copy of the stored project has these files only if its user has added them.
+            None => {
+                old.is_some()
+                    && source.overrides().is_some()
+                    && source.inherited(&path.path).is_none()
+            }
+        };
+        self.on_hosts.extend(is_changed.then(|| path.clone()));
+    }
+
+    /// Fails if a changed file cannot be delivered. Returns notices about the files that will be,
+    /// and makes sure that the services with overwritten files restart.
+    pub(crate) async fn check(
+        &mut self,
+        client: &Client,
+        dir: &str,
+        stack: &mut Stack,
+        cluster: &Cluster<'_>,
+        choices: &FileChoices,
+    ) -> Result<Vec<Event>, DeployError> {
+        let choices = absolute_choices(dir, stack, choices)?;
+        let (mut errors, mut notices, mut queries) =
+            (Errors::default(), Vec::new(), JoinSet::new());
+        for path in self.on_hosts.iter().filter(|one| choices.overwrites(&one.path) != Some(false))
+        {
+            let name = relative(dir, &path.path);
+            errors.push(path.diagnostic(format!(
+                "cannot deliver the changes to {name}, because the service writes to that path in \
+                 the project directory on its node; edit it there, add \":ro\" to the mount, or \
+                 pass \"--keep-file {name}\""
+            )));
+        }
+        for (index, merge) in self.volumes.iter_mut().enumerate() {
+            merge.request.choices = Some(within(&choices, &merge.path.path));
+            let Some(node) = &merge.node else { continue };
+            let query = compare(client.for_node(node), merge.request.clone());
+            queries.spawn(async move { (index, query.await) });
+        }
+        let mut results = queries.join_all().await;
+        results.sort_by_key(|(index, _)| *index);
+        for (index, result) in results {
+            let merge = &self.volumes[index];
+            let actions = match result {
+                Ok(actions) => actions,
+                // A node that is down must not block changes to the other services.
+                Err(_) if !merge.is_changed && !merge.has_choices() => continue,
+                Err(status) => return Err(merge.error(&status)),
+            };
+            merge.report(dir, &actions, &mut errors, &mut notices);
+            if !merge.is_changed
+                && actions.iter().any(|(_, action)| *action == FileAction::Overwrite)
+                && let Some(new) = stack
+                    .spec
+                    .services
+                    .get_mut(merge.path.service)
+                    .and_then(|one| one.spec.as_mut())
+                && let Some(old) = cluster.deployed.get(&new.name).and_then(|old| old.task.as_ref())
+            {
+                new.task.get_or_insert_default().force_update = old.force_update.saturating_add(1);
+            }
+        }
+        errors.into_result(notices).map_err(|errors| DeployError::InvalidProject { errors })
+    }
+
+    /// Records the files of a volume that was just filled on `node`. Its first task may never start.
+    pub(crate) async fn record_seed(
+        &self,
+        client: &Client,
+        volume: &str,
+        node: &str,
+    ) -> Result<(), DeployError> {
+        for merge in self.volumes.iter().filter(|merge| merge.request.name == volume) {
+            merge.record(client, node).await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the user's choices on to the nodes.
+    pub(crate) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
+        for merge in self.volumes.iter().filter(|merge| merge.has_choices()) {
+            let Some(node) = &merge.node else { continue };
+            merge.record(client, node).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Merge {
+    fn has_choices(&self) -> bool {
+        self.request.choices.iter().any(|choices| *choices != FileChoices::default())
+    }
+
+    async fn record(&self, client: &Client, node: &str) -> Result<(), DeployError> {
+        let request = CompareVolumeFilesRequest { record: true, ..self.request.clone() };
+        compare(client.for_node(node), request)
+            .await
+            .map(drop)
+            .map_err(|status| self.error(&status))
+    }
+
+    fn error(&self, status: &Status) -> DeployError {
+        DeployError::Seed {
+            path: self.path.path.clone(),
+            volume: self.request.name.clone(),
+            reason: status.message().to_owned(),
+        }
+    }
+
+    fn report(
+        &self,
+        dir: &str,
+        actions: &[(String, FileAction)],
+        errors: &mut Errors,
+        notices: &mut Vec<Event>,
+    ) {
+        use FileAction::{Conflict, Delete, Overwrite, TooLarge, Write};
+        for action in [Conflict, TooLarge, Delete, Overwrite, Write] {
+            let names = actions.iter().filter(|(_, found)| *found == action);
+            let names: Vec<String> =
+                names.map(|(name, _)| relative(dir, &absolute(&self.path.path, name))).collect();
+            // Several files may belong together, as those of a database do.
+            let (files, scope) = match names.as_slice() {
+                [] => continue,
+                [name] => (name.clone(), name.clone()),
+                _ => (list(&names), relative(dir, &self.path.path)),
+            };
+            let overwrite =
+                format!("pass \"--overwrite-file {scope}\" to discard the cluster's copy");
+            let problem = match action {
+                Conflict => {
+                    format!("{files} changed both in the project and in the cluster; {overwrite}")
+                }
+                Delete if !self.may_delete => {
+                    format!("the project no longer has {files}; {overwrite}")
+                }
+                TooLarge => format!(
+                    "{files} changed, but the mounted path is too large to deliver that; add \
+                     \":ro\" to the mount, copy the changes with \"ctl cp\""
+                ),
+                _ => {
+                    let volume = self.request.name.clone();
+                    let notice = match action {
+                        Write => Event::FilesChanged { files, volume },
+                        _ => Event::FilesDiscarded { files, volume },
+                    };
+                    notices.extend(Some(notice).filter(|notice| !notices.contains(notice)));
+                    continue;
+                }
+            };
+            errors.push(self.path.diagnostic(format!(
+                "{problem}, or pass \"--keep-file {scope}\" to leave it as it is"
+            )));
+        }
+    }
+}
+
+fn list(names: &[String]) -> String {
+    match names.split_at_checked(MAX_NAMED) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+async fn compare(
+    mut node: Client,
+    request: CompareVolumeFilesRequest,
+) -> Result<Vec<(String, FileAction)>, Status> {
+    let compared =
+        tokio::time::timeout(COMPARE_TIMEOUT, node.volumes.compare_volume_files(request));
+    let actions =
+        match compared.await.map_err(|_| Status::unavailable("its node does not respond"))? {
+            // No task has created the volume yet.
+            Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
+            response => response?.into_inner().actions,
+        };
+    let known =
+        |(path, action): (String, i32)| (path, action.try_into().unwrap_or(FileAction::Conflict));
+    Ok(actions.into_iter().map(known).collect())
+}
+
+/// Resolves the user's paths. Fails if one has nothing to do with the project's mounts.
+fn absolute_choices(
+    dir: &str,
+    stack: &Stack,
+    choices: &FileChoices,
+) -> Result<FileChoices, DeployError> {
+    let resolve = |name: &String| {
+        let path = absolute(dir, name);
+        let overlaps =
+            |one: &ProjectPath| below(&one.path, &path).or(below(&path, &one.path)).is_some();
+        match !name.is_empty() && stack.paths.iter().any(overlaps) {
+            true => Ok(path),
+            false => Err(DeployError::NotMounted { path: name.clone() }),
+        }
+    };
+    Ok(FileChoices {
+        keep: choices.keep.iter().map(resolve).collect::<Result<_, _>>()?,
+        overwrite: choices.overwrite.iter().map(resolve).collect::<Result<_, _>>()?,
+    })
+}
+
+/// Returns the choices that apply to the mounted `path`, relative to it.
+fn within(choices: &FileChoices, path: &str) -> FileChoices {
+    let select = |all: &[String], overwrites: bool| {
+        let inner = all.iter().filter_map(|one| below(path, one)).filter(|rest| !rest.is_empty());
+        let whole = (choices.overwrites(path) == Some(overwrites)).then_some("");
+        inner.chain(whole).map(str::to_owned).collect()
+    };
+    FileChoices { keep: select(&choices.keep, false), overwrite: select(&choices.overwrite, true) }
+}

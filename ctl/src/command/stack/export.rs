@@ -1,0 +1,156 @@
+//! Implements `ctl stack export`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use shoal_proto::v1::{
+    ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, StackSource,
+};
+
+use super::exported::{MANIFEST, Manifest};
+use crate::client::Client;
+use crate::ui::output;
+
+/// Write a stack's stored project to a directory.
+///
+/// Writes the compose files, env files and small mounted files of the latest revision. Secret files,
+/// large paths and build contexts are omitted and listed. A deploy from the directory keeps the
+/// cluster's version of them, and uses the images that were built.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  ctl stack export shop ./shop\n  cd shop && ctl stack plan")]
+pub(crate) struct Export {
+    /// Stack name
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    stack: String,
+    /// Directory to write; must be new or empty
+    dir: PathBuf,
+}
+
+impl Export {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        let (Self { stack, dir }, shown) = (&self, self.dir.display());
+        let state = client
+            .stacks
+            .get_deploy_state(GetDeployStateRequest { stack: stack.clone() })
+            .await?
+            .into_inner();
+        let request = GetStackRevisionRequest {
+            stack: stack.clone(),
+            revision: state.revision,
+            ..Default::default()
+        };
+        let project = client.stacks.get_stack_revision(request).await?.into_inner().project;
+        let source = state.source.filter(|source| source.directory.starts_with('/'));
+        let (project, source) = project.zip(source).with_context(|| {
+            format!(
+                "stack {stack} has no stored project; deploy it with \"ctl stack deploy\" first"
+            )
+        })?;
+        let omitted = omitted(&project, &source);
+        let manifest = manifest(stack, &project, &source, omitted.keys().copied());
+        // A deployer chooses the paths, and Git runs the commands that its own files name.
+        let is_reserved =
+            |path: &str| path.split('/').any(|part| part.eq_ignore_ascii_case(".git"));
+        ensure!(
+            !project.files.iter().any(|file| is_reserved(&file.path)),
+            "cannot export stack {stack}: its project has a file in .git"
+        );
+
+        DirBuilder::new()
+            .recursive(true)
+            .create(dir)
+            .with_context(|| format!("cannot create {shown}"))?;
+        ensure!(
+            fs::read_dir(dir)?.next().is_none(),
+            "{shown} is not empty; export to a new directory"
+        );
+        // Env files hold passwords. The files keep ordinary modes, with which tasks can read them.
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
+            .with_context(|| format!("cannot restrict access to {shown}"))?;
+        let json = serde_json::to_string_pretty(&manifest)? + "\n";
+        let files = project
+            .files
+            .iter()
+            .map(|file| (manifest.place(&file.path), &file.content[..], file.executable));
+        for (name, content, executable) in
+            [(MANIFEST.to_owned(), json.as_bytes(), false)].into_iter().chain(files)
+        {
+            let path = dir.join(name);
+            write(&path, content, executable)
+                .with_context(|| format!("cannot write {}", path.display()))?;
+        }
+
+        output::line(format!("Exported revision {} of {stack} to {shown}", state.revision))?;
+        for service in &state.services {
+            let image = service.task.as_ref().map_or("", |task| &task.container().image);
+            if image
+                .split_once('@')
+                .is_some_and(|(_, digest)| manifest.images.values().any(|built| built == digest))
+            {
+                output::line(format!(
+                    "Omitted the build context of {}: pinned to {image}",
+                    service.name
+                ))?;
+            }
+        }
+        for (path, reason) in omitted {
+            output::line(format!("Omitted {}: {reason}", manifest.place(path)))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Returns the paths that the project uses and lacks, each with the reason.
+fn omitted<'a>(project: &ComposeProject, source: &'a StackSource) -> BTreeMap<&'a str, String> {
+    let mounts = source.mounts.iter().filter(|mount| mount.stored_digest.is_empty()).map(|mount| {
+        let reason = match (mount.volume.as_str(), mount.host_path.as_str()) {
+            ("", "") => "too large to store, or has secret files or symlinks".to_owned(),
+            ("", path) => format!("mounted from {path} on its node"),
+            (volume, _) => format!("in volume {volume}"),
+        };
+        (mount.path.as_str(), reason)
+    });
+    let payloads = source
+        .payload_files
+        .iter()
+        .filter(|(_, path)| project.files.iter().all(|file| file.path != **path));
+    mounts.chain(payloads.map(|(key, path)| (path.as_str(), key.replacen('/', " ", 1)))).collect()
+}
+
+fn manifest<'a>(
+    stack: &str,
+    project: &ComposeProject,
+    source: &StackSource,
+    omitted: impl Iterator<Item = &'a str>,
+) -> Manifest {
+    Manifest {
+        stack: stack.to_owned(),
+        directory: source.directory.clone(),
+        compose_files: project.compose_files.clone(),
+        env_files: project.env_files.clone(),
+        profiles: project.profiles.clone(),
+        variables: project.variables.clone(),
+        images: source
+            .builds
+            .iter()
+            .map(|one| (one.fingerprint.clone(), one.digest.clone()))
+            .collect(),
+        files: project.files.iter().map(|file| file.path.clone()).collect(),
+        omitted: omitted.map(str::to_owned).collect(),
+    }
+}
+
+fn write(path: &Path, content: &[u8], executable: bool) -> io::Result<()> {
+    if let Some(parent) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
+    }
+    let mode = if executable { 0o755 } else { 0o644 };
+    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(content)
+}

@@ -1,0 +1,61 @@
+//! Writable project files across rollbacks, volume moves and the removal of their stack.
+
+use shoal_tests::{TestCluster, serial_guard, skip, until};
+
+use crate::public_api::project_files::laptop;
+
+const PROJECT: &str = "
+services:
+  a:
+    image: busybox
+    command: sh -c 'grep -q bad /app.conf || exec sleep 1000; exit 1'
+    stop_grace_period: 0s
+    volumes: [./app.conf:/app.conf, ./dir:/dir]
+";
+
+#[test]
+#[ignore = "make acceptance"]
+fn remote_deploys_and_rollbacks_deliver_files_that_no_task_has_changed() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_api(1, 1);
+    let manager = &cluster.managers[0];
+    manager.import_busybox();
+    let laptop = laptop(&cluster, &manager.create_token("admin", &["--role", "admin"]));
+    laptop.file("t/compose.yaml", PROJECT);
+    let run = |script: &str| {
+        laptop.shell(&format!("cd t; deploy='ctl stack deploy --monitor 0s'; {script}"))
+    };
+    let contents =
+        || laptop.ctl(&["exec", "t_a.1", "sh", "-c", "echo $(cat /app.conf /dir/?)"]).stdout;
+    let refuses = |edit: &str, message: &str| {
+        let output = run(&format!("{edit}; ! $deploy 2>&1"));
+        assert!(output.contains(message), "{output}");
+    };
+
+    run("mkdir dir; echo one >app.conf; for f in a b c; do echo ${f}1 >dir/$f; done; $deploy");
+    run("ctl exec t_a.1 sh -c 'echo task >/dir/c'");
+    run("echo two >app.conf; echo a2 >dir/a; mv dir/b dir/d; $deploy");
+    assert_eq!(contents(), "two a2 task b1\n");
+    run("ctl stack rollback --monitor 0s t");
+    assert_eq!(contents(), "one a1 b1 task\n");
+    run("echo bad >app.conf; ! ctl stack deploy --monitor 2s --timeout 10s --rollback-on-failure");
+    until("the files are restored", contents, |text| text == "one a1 b1 task\n");
+
+    let elsewhere = "$(ctl node ls --format '{{.Hostname}}' | grep -vx $(ctl service ps t_a --format '{{.Node}}' | head -1))";
+    run(&format!("ctl volume move t_project-dir --to {elsewhere}; ctl stack rm t"));
+    refuses("echo three >app.conf", "the project no longer has dir/b");
+    refuses("echo c3 >dir/c", "dir/c changed both");
+    run("$deploy --keep-file dir/c --overwrite-file dir/b; ctl stack plan --exit-code");
+    assert_eq!(contents(), "three a2 task b1\n");
+
+    refuses("echo a4 >dir/a; head -c 2000000 /dev/zero >dir/large", "dir/large changed, but");
+    run("$deploy --keep-file dir/large; ctl exec t_a.1 sh -c 'echo task >/app.conf'");
+    assert_eq!(contents(), "task a4 task b1\n");
+    let output = run(
+        "ctl stack rollback --monitor 0s t; $deploy --overwrite-file app.conf; rm -r dir; ctl stack plan --exit-code",
+    );
+    assert_eq!(contents(), "three a4 task b1\n", "{output}");
+}
