@@ -22,8 +22,8 @@ use clap::Subcommand;
 use shoal_docker::object;
 use shoal_proto::v1::{
     ListServicesRequest, ListStackRevisionsRequest, ListStacksRequest, ListTasksRequest,
-    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RunState, StackSummary,
-    WatchRequest,
+    LogsRequest, ReleaseReservationsRequest, RemoveStackRequest, RunState, StackRolloutState,
+    StackSummary, WatchRequest,
 };
 use tonic::{Code, Status};
 
@@ -237,7 +237,23 @@ fn row(summary: &StackSummary) -> Row {
     Row::new(name, fields)
 }
 
+/// Describes the stack's services, and its latest deploy unless that has succeeded.
 fn state(summary: &StackSummary) -> String {
+    let stack = summary.stack.as_ref().filter(|stack| !stack.removing);
+    let rollout =
+        stack.and_then(|stack| stack.rollout.as_ref()).filter(|_| summary.stopped_services == 0);
+    let remark = match rollout.map(|rollout| rollout.state()) {
+        Some(StackRolloutState::InProgress) => " (deploying)",
+        Some(StackRolloutState::Failed) => " (deploy failed)",
+        Some(StackRolloutState::RollingBack) => " (rolling back)",
+        Some(StackRolloutState::RolledBack) => " (rolled back)",
+        Some(StackRolloutState::RollbackFailed) => " (rollback failed)",
+        _ => "",
+    };
+    service_state(summary) + remark
+}
+
+fn service_state(summary: &StackSummary) -> String {
     let tasks = summary.tasks.unwrap_or_default();
     match summary.unhealthy_services {
         _ if summary.stack.as_ref().is_some_and(|stack| stack.removing) => "removing".to_owned(),

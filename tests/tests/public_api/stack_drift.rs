@@ -15,6 +15,7 @@ services:
   db:
     image: busybox
     entrypoint: /missing
+    ports: ['8090-8092:90-92']
     mem_limit: 64m
     volumes: ['data:/data']
     depends_on: [web]
@@ -26,6 +27,7 @@ const FIRST_PLAN: &str = "\
     + depends_on[web]: true
     + deploy.resources.limits.memory: 64M
     + entrypoint: [/missing]
+    + ports[90-92].published: 8090-8092
     + volumes[/data].source: shop_data
 + service shop_web
     + command: [sleep, 1000]
@@ -44,7 +46,8 @@ fn deploys_name_the_changes_that_they_undo() {
     let (manager, mut laptop) = (&cluster.managers[0], Laptop::new(cluster.switch.host(50)));
     manager.import_busybox();
     laptop.set_env("SHOAL_HOST", &manager.api_url());
-    let deployer = manager.create_token("ci", &["--role", "deployer", "--stack", "shop"]);
+    let role = ["--role", "deployer", "--stack", "shop", "--grant", "port=8090-8092"];
+    let deployer = manager.create_token("ci", &role);
     laptop.set_env("SHOAL_TOKEN", &deployer);
     laptop.file("compose.yaml", &format!("name: shop{FILE}"));
     let expect = |line: &str, parts: &[&str]| {

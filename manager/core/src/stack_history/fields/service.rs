@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use shoal_proto::api::json::value as to_json;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    PayloadKind, PayloadReference, RestartCondition, Semantics, ServiceSpec, TaskSpec,
-    UnhealthyAction,
+    Affinity, PayloadKind, PayloadReference, PortSpec, RestartCondition, Semantics, ServiceSpec,
+    TaskSpec, UnhealthyAction,
 };
 
-use super::{Class, Field, Fields, add, flatten};
+use super::{Class, Field, Fields, add, add_list, flatten};
 use crate::deploy::STACK_LABEL;
 
 /// The path of a service's replica count.
@@ -25,8 +25,17 @@ pub(crate) fn of_service(spec: &ServiceSpec) -> Fields {
     for dependency in spec.depends_on.iter().filter(|one| !one.required) {
         set(&mut fields, &format!("depends_on[{}].required", dependency.service), "false", "true");
     }
+    add_ports(&std::mem::take(&mut spec.ports), &mut fields);
     let task = spec.task.get_or_insert_default();
-    take_policies(task, &mut fields);
+    take_policies(task, spec.schedule.is_some(), &mut fields);
+    let rules = std::mem::take(&mut task.placement.get_or_insert_default().affinities);
+    for (anti, key) in [(false, "x-shoal-affinity"), (true, "x-shoal-anti-affinity")] {
+        let own = rules.iter().filter(|rule| rule.anti == anti);
+        let own =
+            own.map(|rule| Affinity { service: short(&rule.service), anti: false, ..rule.clone() });
+        let items: Vec<Value> = own.map(|rule| to_json(&rule)).collect();
+        add_list(&mut fields, "affinities", &format!("deploy.placement.{key}"), &items);
+    }
     let container = task.container.get_or_insert_default();
     for attached in &mut task.networks {
         attached.network_id = short(&attached.network_id);
@@ -69,7 +78,7 @@ fn take_mode(spec: &mut ServiceSpec, fields: &mut Fields) {
 }
 
 /// Moves the settings whose defaults depend on the service's semantics to `fields`.
-fn take_policies(task: &mut TaskSpec, fields: &mut Fields) {
+fn take_policies(task: &mut TaskSpec, is_scheduled: bool, fields: &mut Fields) {
     let is_compose = task.semantics() == Semantics::Compose;
     let reports = task.on_unhealthy() == UnhealthyAction::Report;
     let class = if reports == is_compose { Class::Derived } else { Class::Plain };
@@ -85,9 +94,39 @@ fn take_policies(task: &mut TaskSpec, fields: &mut Fields) {
         RestartCondition::None => Some("no"),
     };
     if let Some(condition) = condition {
-        set(fields, "restart", condition, if is_compose { "no" } else { "always" });
+        let default = match (is_scheduled, is_compose) {
+            (true, _) => "on-failure",
+            (false, true) => "no",
+            (false, false) => "always",
+        };
+        set(fields, "restart", condition, default);
     }
     policy.condition = 0;
+}
+
+/// Adds ports, with their ranges in the form `8000-8010`.
+fn add_ports(ports: &[PortSpec], fields: &mut Fields) {
+    let range = |first: u32, extra: u32| match extra {
+        0 => json!(first),
+        _ => json!(format!("{first}-{}", first.saturating_add(extra))),
+    };
+    let items = ports.iter().map(|port| {
+        let mut item = to_json(&PortSpec {
+            extra_ports: 0,
+            published_from: 0,
+            published_to: 0,
+            ..port.clone()
+        });
+        let extra_targets = if port.single_target { 0 } else { port.extra_ports };
+        item["targetPort"] = range(port.target_port, extra_targets);
+        item["publishedPort"] = match (port.published_port, port.published_from) {
+            (0, 0) => Value::Null,
+            (0, first) => range(first, port.published_to.saturating_sub(first)),
+            (first, _) => range(first, port.extra_ports),
+        };
+        item
+    });
+    add_list(fields, "ports", "ports", &items.collect::<Vec<_>>());
 }
 
 /// Adds secrets, configs and copied project files, which share one list in the spec.
@@ -106,9 +145,6 @@ fn add_payloads(payloads: &[PayloadReference], fields: &mut Fields) {
             }),
             _ => to_json(used),
         });
-        let items: Vec<Value> = items.collect();
-        if !items.is_empty() {
-            add(fields, "payloads", key, &Value::Array(items));
-        }
+        add_list(fields, "payloads", key, &items.collect::<Vec<_>>());
     }
 }
