@@ -35,6 +35,9 @@ pub enum Feature {
     StackDrift,
     /// Alerts keep the output of commands apart, and notifiers can ask for it.
     AlertDetails,
+    /// Alerts can have the conditions from [`crate::v1::AlertCondition::RouteFailing`] on, and
+    /// nodes report [`crate::v1::RoutedPort`]s.
+    OutcomeAlerts,
     /// Nodes can keep containers from cloud metadata services.
     CloudMetadataBlocking,
     /// Nodes have a [`crate::v1::Node::overlay_address`].
@@ -61,6 +64,7 @@ impl Feature {
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails
+            | Self::OutcomeAlerts
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses
             | Self::NewPorts

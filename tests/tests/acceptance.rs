@@ -11,6 +11,7 @@ mod grpcurl;
 mod ingress_updates;
 mod laptop;
 mod move_faults;
+mod outage_alerts;
 mod path_alert;
 mod peer_crash;
 mod platforms;

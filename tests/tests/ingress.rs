@@ -4,6 +4,7 @@ mod abuse;
 mod acme;
 mod addresses;
 pub(crate) mod availability;
+mod failures;
 mod isolation;
 mod routing;
 
@@ -41,7 +42,7 @@ pub(crate) fn internal_ca(agent: &Agent) -> String {
 }
 
 /// Creates a self-signed certificate, and returns the paths of `NAME.crt` and `NAME.key`.
-fn self_signed(agent: &Agent, name: &str, subject: &str) -> [String; 2] {
+pub(crate) fn self_signed(agent: &Agent, name: &str, subject: &str) -> [String; 2] {
     let [cert, key] = ["crt", "key"].map(|suffix| agent.file(&format!("{name}.{suffix}"), ""));
     let args = format!(
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN={name} \

@@ -22,7 +22,7 @@ mod task_status_store;
 pub(crate) mod userns;
 mod writable_dirs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -98,6 +98,8 @@ pub struct Shared {
     /// The proxy of the HTTP(S) ingress.
     pub(crate) ingress: Ingress,
     pub(crate) ingress_drain: IngressDrain,
+    /// The container ports that HTTP routes use, by the ID of the local task.
+    pub(crate) routed_ports: watch::Sender<BTreeMap<String, BTreeSet<u16>>>,
     /// The allocated host ports.
     pub ports: Ports,
     /// The volumes on this node.
@@ -160,14 +162,16 @@ impl Node {
         crate::host::describe(&self.generic_resources, &self.labels, &self.log_driver.name)
     }
 
-    /// Monitors the disk and the paths to other nodes. Never returns. `has_stuck_log` reports
-    /// whether the local manager cannot write its Raft log.
+    /// Monitors the disk, the routes and the paths to other nodes. Never returns. `has_stuck_log`
+    /// reports whether the local manager cannot write its Raft log.
     pub fn monitor<'a>(
         &'a self,
         has_stuck_log: &'a (dyn Fn() -> bool + Sync),
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
+            let report = |routes| self.warnings.send_modify(|all| all.failing_routes = routes);
             tokio::select! {
+                () = self.ingress.monitor(&report) => {}
                 () = disk::watch(self, has_stuck_log) => {}
                 () = disk::evict_images(&self.images) => {}
                 () = self.task_logs.enforce_limits() => {}

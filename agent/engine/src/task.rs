@@ -8,6 +8,7 @@ mod fencing;
 pub(crate) mod mount_changes;
 mod orphaned;
 mod project_files;
+mod routed_ports;
 pub(crate) mod secrets_configs;
 mod startup;
 mod stop;
@@ -152,6 +153,7 @@ impl Tasks {
         let find = |host: &str| self.node.peer_addresses.address(host);
         let desired = self.assigned.network(&own, self.node.address(), allocated, find);
         self.node.ingress_drain.update(self.assigned.routed_tasks(), &desired);
+        routed_ports::assign(&self.node, self.assigned.routed_tasks());
         // The ingress proxy stops before its firewall rules are removed, and starts after they are
         // added.
         if !self.assigned.has_routes() {

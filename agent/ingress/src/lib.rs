@@ -5,6 +5,7 @@
 //! configuration. The process has no store and makes no decisions.
 
 mod control;
+mod monitor;
 mod process;
 pub mod proxy;
 mod supervisor;

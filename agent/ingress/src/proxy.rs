@@ -43,7 +43,7 @@ pub use self::cluster_addresses::ClusterAddresses;
 pub use self::config::{CertificatePem, Change, ConfigError, Redirect, Route, Scheme, Settings};
 use self::password_checks::PasswordChecks;
 use self::route_table::RouteTable;
-pub use self::stats::{LATENCY_BUCKETS, RouteStats};
+pub use self::stats::{LATENCY_BUCKETS, Outcomes, RouteStats};
 use self::tls::Certificates;
 
 /// Maximum number of idle connections to tasks, which keep their buffers but belong to no client.

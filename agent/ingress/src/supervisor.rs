@@ -9,12 +9,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use prost::Message;
-use shoal_proto::v1::ProxyUpdate;
-use tokio::sync::{mpsc, oneshot};
+use shoal_proto::v1::{FailingRoute, ProxyUpdate};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::listeners::Listeners;
 use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE, difference};
+use crate::monitor::{self, Targets};
 use crate::proxy::RouteStats;
 
 /// How long a caller waits for the proxy. A hung proxy is replaced independently.
@@ -37,7 +38,10 @@ pub struct IngressOptions {
 }
 
 /// The agent's handle to the proxy, which keeps running when the handle is dropped.
-pub struct Ingress(mpsc::UnboundedSender<Command>);
+pub struct Ingress {
+    commands: mpsc::UnboundedSender<Command>,
+    targets: watch::Sender<Targets>,
+}
 
 enum Command {
     Apply(ProxyUpdate, oneshot::Sender<()>),
@@ -65,13 +69,22 @@ impl Ingress {
         };
         let (sender, commands) = mpsc::unbounded_channel();
         tokio::spawn(supervisor.run(commands));
-        Ok(Self(sender))
+        Ok(Self { commands: sender, targets: watch::Sender::default() })
     }
 
     /// Replaces the whole configuration and waits until the proxy has applied it. Without routes,
     /// the proxy is stopped and its ports are closed.
     pub async fn apply(&self, config: ProxyUpdate) {
+        let targets = monitor::targets(&config);
         self.call(|done| Command::Apply(ProxyUpdate { full: true, ..config }, done)).await;
+        if *self.targets.borrow() != targets {
+            self.targets.send_replace(targets);
+        }
+    }
+
+    /// Calls `report` whenever the list of routes whose requests fail changes. Never returns.
+    pub async fn monitor(&self, report: &(dyn Fn(Vec<FailingRoute>) + Sync)) {
+        monitor::run(self.targets.subscribe(), || self.stats(), report).await;
     }
 
     /// Returns the counters of every route, or none if the proxy does not respond.
@@ -81,7 +94,7 @@ impl Ingress {
 
     async fn call<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Option<T> {
         let (sender, response) = oneshot::channel();
-        self.0.send(command(sender)).ok()?;
+        self.commands.send(command(sender)).ok()?;
         timeout(ACK_TIMEOUT, response).await.ok()?.ok()
     }
 }

@@ -94,7 +94,7 @@ async fn find(
         tasks.extend(client.list(request.clone()).await?);
     }
     let nodes = client.list(ListNodesRequest::default()).await?;
-    let notes = port_conflicts::messages(&tasks, &nodes);
+    let mut notes = port_conflicts::messages(&tasks, &nodes);
     let listed = |node: Node| {
         let state = node.status.map(|status| status.state());
         (node.id, ListedNode { name: node.spec.unwrap_or_default().name, state })
@@ -104,7 +104,30 @@ async fn find(
     tasks.retain(|task| {
         filter::matches(&listing.filter, task, &node_of(task, &nodes).name, is_node)
     });
+    notes.extend(failing_health_checks(&tasks));
     Ok(TaskList { tasks, nodes, notes })
+}
+
+/// Describes one failing health check per service. The newest task of each slot must come first.
+fn failing_health_checks(tasks: &[Task]) -> Vec<String> {
+    let mut notes = BTreeMap::new();
+    for slot in tasks.chunk_by(|a, b| name_of(a) == name_of(b)) {
+        for task in slot.iter().take_while(|task| task.spec_version == slot[0].spec_version).take(2)
+        {
+            let status = task.status();
+            let result = match state(task) {
+                TaskState::Starting | TaskState::Running => &status.message,
+                TaskState::Failed if !status.failed_during_startup => &status.error,
+                _ => continue,
+            };
+            if !status.health_command.is_empty() {
+                let (name, command) = (name_of(task), &status.health_command);
+                let note = format!("Health check of {name}: {command}\n  {result}");
+                notes.entry(&task.service_id).or_insert(note);
+            }
+        }
+    }
+    notes.into_values().collect()
 }
 
 /// Returns a task's node. A node that has left the cluster is named by its ID.

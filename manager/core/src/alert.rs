@@ -11,6 +11,8 @@ pub mod notifier;
 pub mod outbox;
 pub mod sender;
 pub mod silence;
+mod next_step;
+mod planned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,8 +44,10 @@ fn key(alert: &Alert) -> ProblemKey {
 /// The leader's timers. Losing them only delays a new alert or hastens a recovery message.
 #[derive(Debug, Clone, Default)]
 pub struct Evaluator {
-    /// When each current problem was first seen.
+    /// When each current problem was first seen, plus the time for which it was expected.
     first_seen: BTreeMap<ProblemKey, SystemTime>,
+    last_pass: Option<SystemTime>,
+    interruptions: planned::Interruptions,
     /// How often each recent problem has ended, and when it last did.
     recoveries: BTreeMap<ProblemKey, (usize, SystemTime)>,
 }
@@ -66,13 +70,20 @@ impl Evaluator {
         changes: &mut Changes,
     ) -> Self {
         let now = context.now;
-        let mut next = Self { first_seen: BTreeMap::new(), recoveries: self.recoveries.clone() };
+        let mut next = Self {
+            first_seen: BTreeMap::new(),
+            recoveries: self.recoveries.clone(),
+            last_pass: Some(now),
+            interruptions: self.interruptions.updated(store, now),
+        };
+        let elapsed = self.last_pass.and_then(|at| now.duration_since(at).ok()).unwrap_or_default();
         next.recoveries.retain(|_, (_, at)| abs_diff(now, *at) < FLAP_RESET_PERIOD);
         let mut active: BTreeMap<_, _> = store.alerts().map(|alert| (key(alert), alert)).collect();
-        let problems = conditions::scan(store, &active, unreachable, now);
+        let problems = conditions::scan(store, &active, unreachable, &next.interruptions, now);
         let mut notifications = Vec::new();
-        for (key, mut alert) in problems {
-            let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since));
+        for (key, conditions::Problem { mut alert, grace_period, is_expected }) in problems {
+            let excused = if is_expected { elapsed } else { Duration::ZERO };
+            let since = self.first_seen.get(&key).map_or(now, |since| now.min(*since + excused));
             match active.remove(&key) {
                 _ if changes.as_slice().len() >= MAX_CHANGES => {}
                 Some(old) => {
@@ -85,7 +96,7 @@ impl Evaluator {
                         changes.update(context, alert);
                     }
                 }
-                None if now >= since + conditions::grace_period(store, alert.condition) => {
+                None if !is_expected && abs_diff(now, since) >= grace_period => {
                     alert.id = AlertId::from_random(context.bits());
                     alert.meta.created_at = context.stamp();
                     alert.silenced = silence::covers(store, &alert, now);

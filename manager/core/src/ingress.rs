@@ -4,12 +4,15 @@
 //! Routes are part of service specs, and the store enforces their ownership.
 
 pub mod certificates;
+pub(crate) mod health;
+
+use std::collections::BTreeSet;
 
 use shoal_proto::StackId;
 use shoal_proto::spec::route::{RouteError, check_host};
 use shoal_proto::v1::{
-    AcmeSettings, IngressSettings, IngressState, PortProtocol, PortSpec, PublishMode, RouteStatus,
-    RouteTls, ServiceSpec, SharedHost,
+    AcmeSettings, AlertCondition, IngressSettings, IngressState, PortProtocol, PortSpec,
+    PublishMode, RouteStatus, RouteTls, ServiceSpec, SharedHost,
 };
 
 use crate::clock_random::Context;
@@ -173,17 +176,25 @@ pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec
 #[must_use]
 pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
     let settings = settings(store);
+    let reports = health::Reports::new(store);
+    let alerts = store.alerts().filter(|alert| alert.condition == AlertCondition::RouteFailing);
+    let alerted: BTreeSet<&str> = alerts.map(|alert| alert.subject.name.as_str()).collect();
     let mut routes = Vec::new();
     for service in store.routed_services().filter(|one| stack.is_none() || one.stack == stack) {
-        let tasks = store.service_tasks(service.id);
-        let ready =
-            tasks.filter(|task| task.is_live() && task.is_healthy() && !store.is_lost(task));
-        let ready_tasks = ready.count() as u32;
+        let ready_tasks = health::ready_tasks(store, service).count() as u32;
         let stack = service.stack.and_then(|id| store.stack(id));
         routes.extend(service.routes().iter().map(|route| {
             let certificate = store.certificate_by_host(&route.host);
             let certificate = certificate.filter(|_| route.tls() != RouteTls::None);
+            let failure = reports.failure(service, route);
+            let failure = failure
+                .filter(|one| one.is_recent || alerted.contains(service.spec.name.as_str()))
+                .unwrap_or_default();
             let status = RouteStatus {
+                failure: failure.kind.into(),
+                error: failure.reason,
+                next_step: failure.next_step,
+                port_check_pending: health::is_port_check_pending(store, service, route),
                 route: Some(route.clone()),
                 url: route.url(&settings),
                 service: service.spec.name.clone(),

@@ -13,7 +13,7 @@ pub(crate) mod mounts;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
 mod restore;
-mod unavailable;
+pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
 
 use std::sync::Arc;

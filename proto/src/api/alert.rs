@@ -1,6 +1,6 @@
 //! Lowercase names of the alert enums, for messages, tables and metric labels.
 
-use crate::v1::{AlertCondition, AlertSeverity, JobRunState, NotifierKind};
+use crate::v1::{AlertCondition, AlertSeverity, JobRunState, NotifierKind, RouteFailure};
 
 macro_rules! names {
     ($($kind:ident $prefix:literal)*) => {$(
@@ -19,4 +19,5 @@ names! {
     AlertSeverity "ALERT_SEVERITY_"
     JobRunState "JOB_RUN_STATE_"
     NotifierKind "NOTIFIER_KIND_"
+    RouteFailure "ROUTE_FAILURE_"
 }

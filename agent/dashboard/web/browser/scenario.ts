@@ -22,6 +22,7 @@ const steps: Record<string, (ui: Dashboard) => Promise<void>> = {
   "use the terminal": workloads.useTerminal,
   "edit a stack that ctl deployed, and roll it back": workloads.breakAndRollBack,
   "restart a service": workloads.restart,
+  "explain a failing health check and route": workloads.explainOutages,
   "back up and move a volume": infrastructure.backUpAndMove,
   "list resources": infrastructure.listResources,
   "drain a node": infrastructure.drain,

@@ -29,6 +29,8 @@ const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum bytes of check output to keep, as in Docker.
 const MAX_OUTPUT: usize = 4096;
+/// Maximum length of the command in a task's status.
+const MAX_COMMAND_CHARS: usize = 500;
 
 /// A resolved health check command and its timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +89,12 @@ impl Check {
             ),
             retries: retries.unwrap_or(DEFAULT_RETRIES),
         })
+    }
+
+    /// Returns the start of the command as the user wrote it, for display.
+    pub(crate) fn command(&self) -> String {
+        let line = self.args.join(" ");
+        line.strip_prefix("/bin/sh -c ").unwrap_or(&line).chars().take(MAX_COMMAND_CHARS).collect()
     }
 
     /// Returns whether a failure counts toward the retry limit. Docker first checks after one

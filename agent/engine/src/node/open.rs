@@ -135,6 +135,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         fabric,
         ingress,
         ingress_drain: IngressDrain::default(),
+        routed_ports: watch::Sender::default(),
         generic_resources: config.generic_resources,
         labels: config.labels,
         metrics_listen: config.metrics_listen,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal;
-use shoal_proto::api::time::timestamp;
+use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
     ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction,
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
+use super::routed_ports::PortWatcher;
 use super::stop::stop;
 use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse, volume_files};
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
@@ -369,16 +370,27 @@ impl Worker {
         let id = self.task.id.clone();
         let mut desired = self.desired.clone();
         let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
+        let command = check.as_ref().map(health::Check::command).unwrap_or_default();
+        let mut ports = PortWatcher::new(&node);
         let checks = check
             .map(|check| health::run(self.node.clone(), id.clone(), check, verdicts))
             .map(|run| AbortOnDropHandle::new(shoal_spawn::task(run.in_current_span())));
         let exit = node.runtime.wait(&id);
         tokio::pin!(exit);
         let end = loop {
+            let (pid, is_running) = (self.status.pid, self.status.state() == TaskState::Running);
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
+                found = ports.changed(&self.task, pid, &self.status.routed_ports), if is_running => {
+                    self.status.routed_ports = found;
+                    self.publish();
+                }
                 Some(verdict) = inbox.recv() => {
+                    self.status.health_command = match verdict {
+                        health::HealthUpdate::Healthy => String::new(),
+                        _ => command.clone(),
+                    };
                     if let Some(end) = self.update_health(verdict) {
                         break end;
                     }
@@ -473,6 +485,7 @@ impl Worker {
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
+        self.status.routed_ports.clear();
         let unwanted = *self.desired.borrow() > TaskState::Running;
         let restarted = self.node.restarts.take(&self.task.id);
         let (state, message, error) = match outcome {
@@ -508,6 +521,9 @@ impl Worker {
         self.status.failed_during_startup = state == TaskState::Failed
             && command_failed
             && (self.was_never_healthy || startup::is_in_progress(&self.status, ended_at));
+        let since = self.status.since.filter(|_| from == TaskState::Running);
+        let run_time = since.and_then(|at| ended_at.duration_since(system_time(&at)).ok());
+        self.status.run_seconds = run_time.map_or(0, |time| time.as_secs() as u32);
         self.status.error = error;
         shorten(&mut self.status);
         tracing::debug!(exit_code = self.status.exit_code, error = self.status.error, "{message}");

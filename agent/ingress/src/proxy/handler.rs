@@ -200,7 +200,10 @@ impl Exchange<'_> {
         let cookie =
             cookie_name.and_then(|name| headers::cookie(&head.headers, name)).map(str::to_owned);
         let destination = Destination { balancer, route, cookie: cookie.as_deref() };
-        let (mut response, lease) = destination.send(Request::from_parts(head, body)).await?;
+        let outcomes = self.route.counters.start(&head.method);
+        let sent = destination.send(Request::from_parts(head, body)).await;
+        outcomes.finish(sent.as_ref().map(|(response, _)| response.status()));
+        let (mut response, lease) = sent?;
 
         let headers = response.headers_mut();
         let protocol = headers.remove(header::UPGRADE);

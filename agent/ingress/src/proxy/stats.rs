@@ -4,9 +4,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 
 use super::Route;
+use super::rejection::Rejection;
 
 /// Upper bounds of the latency histogram, in seconds.
 pub const LATENCY_BUCKETS: [f64; 11] =
@@ -27,6 +28,56 @@ pub struct RouteStats {
     pub latency_buckets: [u64; 12],
     /// Sum of all latencies.
     pub latency_sum: Duration,
+    /// The forwarded requests with safe methods (RFC 9110, section 9.2.1), and then the others.
+    #[serde(default)]
+    pub outcomes: [Outcomes; 2],
+}
+
+/// Counts what happened to the requests that were forwarded to tasks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Outcomes<T = u64> {
+    /// Requests that were forwarded, including those whose clients did not wait for the response.
+    pub(crate) started: T,
+    /// Responses that no other field counts.
+    pub(crate) served: T,
+    /// Responses with status 400, which is also how many TLS servers respond to plain HTTP.
+    pub(crate) bad_requests: T,
+    pub(crate) server_errors: T,
+    pub(crate) invalid_responses: T,
+    pub(crate) timeouts: T,
+    pub(crate) connect_failures: T,
+}
+
+impl<T> Outcomes<T> {
+    /// Combines each counter with the same counter of `other`.
+    pub(crate) fn zip(&self, other: &Self, combine: impl Fn(&T, &T) -> u64) -> Outcomes {
+        Outcomes {
+            started: combine(&self.started, &other.started),
+            served: combine(&self.served, &other.served),
+            bad_requests: combine(&self.bad_requests, &other.bad_requests),
+            server_errors: combine(&self.server_errors, &other.server_errors),
+            invalid_responses: combine(&self.invalid_responses, &other.invalid_responses),
+            timeouts: combine(&self.timeouts, &other.timeouts),
+            connect_failures: combine(&self.connect_failures, &other.connect_failures),
+        }
+    }
+}
+
+impl Outcomes<AtomicU64> {
+    /// Counts the end of a forwarded request.
+    pub(super) fn finish(&self, result: Result<StatusCode, &Rejection>) {
+        let counter = match result.map(|status| status.as_u16()) {
+            Ok(400) => &self.bad_requests,
+            // Any client can cause 501 and 505 with an unsupported method or version.
+            Ok(..=499 | 501 | 505) => &self.served,
+            Ok(_) => &self.server_errors,
+            Err(Rejection::BadResponse) => &self.invalid_responses,
+            Err(Rejection::ResponseTimeout) => &self.timeouts,
+            Err(Rejection::ConnectFailed) => &self.connect_failures,
+            Err(_) => return,
+        };
+        counter.fetch_add(1, Relaxed);
+    }
 }
 
 #[derive(Default)]
@@ -34,9 +85,17 @@ pub(super) struct Counters {
     responses: [AtomicU64; 5],
     latency_buckets: [AtomicU64; 12],
     latency_micros: AtomicU64,
+    outcomes: [Outcomes<AtomicU64>; 2],
 }
 
 impl Counters {
+    /// Counts the start of a forwarded request, and returns the counters for its end.
+    pub(super) fn start(&self, method: &Method) -> &Outcomes<AtomicU64> {
+        let outcomes = &self.outcomes[usize::from(!method.is_safe())];
+        outcomes.started.fetch_add(1, Relaxed);
+        outcomes
+    }
+
     pub(super) fn record(&self, status: StatusCode, latency: Duration) {
         let class = usize::from(status.as_u16() / 100).clamp(1, 5);
         self.responses[class - 1].fetch_add(1, Relaxed);
@@ -53,6 +112,7 @@ impl Counters {
             responses: self.responses.each_ref().map(|count| count.load(Relaxed)),
             latency_buckets: self.latency_buckets.each_ref().map(|count| count.load(Relaxed)),
             latency_sum: Duration::from_micros(self.latency_micros.load(Relaxed)),
+            outcomes: self.outcomes.each_ref().map(|all| all.zip(all, |one, _| one.load(Relaxed))),
         }
     }
 }

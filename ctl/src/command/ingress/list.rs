@@ -1,17 +1,22 @@
 //! Implements `ctl ingress ls`.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use shoal_docker::object;
 use shoal_proto::v1::{
-    CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteStatus, RouteTls,
+    CertificateStatus, ListRoutesRequest, ListRoutesResponse, RouteFailure, RouteStatus, RouteTls,
 };
 
 use crate::client::Client;
 use crate::command::ListArgs;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
+
+/// How long a deploy waits for new tasks to open the ports of their routes before it warns.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
+const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
@@ -48,7 +53,17 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
 /// Explains why URLs of a stack that was just deployed do not work yet. Prints nothing if the
 /// routes cannot be listed, because the deploy has succeeded.
 pub(crate) async fn report_routes(client: &mut Client, stack: String) {
-    let Ok(listed) = client.ingress.list_routes(ListRoutesRequest { stack }).await else { return };
+    let (request, started) = (ListRoutesRequest { stack }, Instant::now());
+    let may_open = |route: &RouteStatus| {
+        route.port_check_pending || route.failure() == RouteFailure::ConnectionRefused
+    };
+    let listed = loop {
+        let Ok(listed) = client.ingress.list_routes(request.clone()).await else { return };
+        if started.elapsed() >= LISTEN_TIMEOUT || !listed.get_ref().routes.iter().any(may_open) {
+            break listed;
+        }
+        tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
+    };
     print_failures(listed.get_ref());
     let is_pending = |status: &RouteStatus| {
         let certificate = status.certificate.as_ref();
@@ -64,7 +79,9 @@ fn print_failures(listed: &ListRoutesResponse) {
     let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
     let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
     let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));
-    output::warnings(&failures.into_iter().chain(nodes).collect::<Vec<_>>());
+    let routes = listed.routes.iter().filter(|route| !route.error.is_empty());
+    let routes = routes.map(|route| format!("{}: {}. {}", route.url, route.error, route.next_step));
+    output::warnings(&routes.chain(failures).chain(nodes).collect::<Vec<_>>());
 }
 
 fn failure(certificate: &CertificateStatus) -> Option<String> {
@@ -77,7 +94,10 @@ fn failure(certificate: &CertificateStatus) -> Option<String> {
 fn row(status: &RouteStatus) -> Row {
     let route = status.route.clone().unwrap_or_default();
     let certificate = status.certificate.clone().unwrap_or_default();
+    let failure = status.failure().name().replace('_', " ");
+    let error = if status.error.is_empty() { &certificate.error } else { &status.error };
     let state = match &certificate.not_after {
+        _ if !status.error.is_empty() => failure.as_str(),
         None if certificate.failures > 0 => "certificate failed",
         None if route.tls() != RouteTls::None => "certificate pending",
         Some(at) if !time::is_pending(Some(at)) => "certificate expired",
@@ -98,7 +118,7 @@ fn row(status: &RouteStatus) -> Row {
         "Issuer": &certificate.issuer,
         "Expires": certificate.not_after.as_ref().map(time::relative).unwrap_or_default(),
         "Status": state,
-        "Error": &certificate.error,
+        "Error": error,
     };
     Row::new(&status.url, fields)
 }

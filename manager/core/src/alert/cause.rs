@@ -24,7 +24,7 @@ impl<'a> Cause<'a> {
     }
 
     /// Wraps an error that cannot contain a command's output.
-    fn quoted(error: &str) -> Self {
+    pub(super) fn quoted(error: &str) -> Self {
         Self { summary: error.to_owned(), detail: "" }
     }
 
@@ -32,7 +32,7 @@ impl<'a> Cause<'a> {
     pub(super) fn of_task(task: &'a Task) -> Self {
         let status = &task.status;
         if status.error.is_empty() {
-            return Self::quoted("its command exited");
+            return Self::quoted("its command exited with code 0");
         }
         let has_hooks = task.spec.container.as_ref().is_some_and(|one| !one.post_start.is_empty());
         // A rejected task never had a running container.

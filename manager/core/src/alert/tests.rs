@@ -1,4 +1,6 @@
 mod routing;
+mod outages;
+mod planned_operations;
 
 use std::num::NonZeroU64;
 

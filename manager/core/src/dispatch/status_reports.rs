@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 use shoal_proto::v1::{Inventory, TaskStatus, TaskStatusUpdate};
-use shoal_proto::{NodeId, TaskId};
+use shoal_proto::{Feature, NodeId, TaskId};
 
 use crate::clock_random::Instant;
 use crate::dispatch::rate_limit::{Limiter, log_write_cost};
@@ -148,8 +148,13 @@ impl Reports {
     ) {
         let (count, bytes) = (batch.changes.len(), batch.bytes);
         while batch.has_capacity()
-            && let Some((id, status)) = tasks.pop_first()
+            && let Some((id, mut status)) = tasks.pop_first()
         {
+            // An older manager would skip a report that changes only these fields.
+            if !Feature::OutcomeAlerts.is_in(crate::upgrade::cluster_protocol(store)) {
+                status.routed_ports.clear();
+                status.health_command.clear();
+            }
             if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {
                 batch.bytes += status.encoded_len();
                 batch.changes.push(Change::Report { task: id, status });

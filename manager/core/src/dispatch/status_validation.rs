@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Health, PortSpec, TaskState, TaskStatus};
+use shoal_proto::v1::{Health, PortSpec, RoutedPort, TaskState, TaskStatus};
 
 pub use crate::node::{ObservedError, check_description, check_name};
 use crate::store::Task;
@@ -12,6 +12,8 @@ use crate::text::{MAX_NAME_LEN, MAX_TEXT_LEN, truncate};
 
 /// Maximum number of anonymous volume names stored per task.
 const MAX_ANONYMOUS_VOLUMES: usize = 16;
+/// Maximum number of routed ports stored per task, and of the other ports that each lists.
+const MAX_ROUTED_PORTS: usize = 32;
 
 /// Sanitizes a task status report. Returns `None` if agents may not report that state. Future
 /// timestamps are clamped to the manager's clock, so that a node's clock cannot delay timers.
@@ -33,8 +35,14 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
     let ports =
         picked.map(|(own, published_port)| PortSpec { published_port, ..own.clone() }).collect();
     let volumes = report.anonymous_volumes.iter().take(MAX_ANONYMOUS_VOLUMES);
+    let routed_ports = report.routed_ports.iter().take(MAX_ROUTED_PORTS).map(|port| RoutedPort {
+        other_ports: port.other_ports.iter().take(MAX_ROUTED_PORTS).copied().collect(),
+        ..*port
+    });
     Some(TaskStatus {
         since,
+        routed_ports: routed_ports.collect(),
+        health_command: truncate(&report.health_command, MAX_TEXT_LEN),
         message: truncate(&report.message, MAX_TEXT_LEN),
         error: truncate(&report.error, MAX_TEXT_LEN),
         mount_warning: truncate(&report.mount_warning, MAX_TEXT_LEN),

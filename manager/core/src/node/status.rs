@@ -122,6 +122,7 @@ pub fn with_inventory(
             .map(|id| truncate(id, MAX_NAME_LEN))
             .collect(),
         overlay_port: warnings.overlay_port,
+        failing_routes: crate::ingress::health::sanitize(&warnings.failing_routes),
     });
     let addresses = |is_ipv6| {
         let all = inventory.host_addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());

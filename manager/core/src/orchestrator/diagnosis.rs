@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, std_duration, system_time};
-use shoal_proto::v1::{Health, TaskState};
+use shoal_proto::v1::{DependencyCondition, Health, TaskState};
 
 use super::restart::{Decision, MAX_CONSECUTIVE_EXITS, decide, is_done};
 use super::{job, slots};
@@ -15,19 +15,26 @@ use crate::store::{Service, Store, Task};
 const STABLE_PERIOD: Duration = Duration::from_secs(60);
 /// How long a task's failure counts toward a crash loop or is reported as an OOM kill.
 const FAILURE_WINDOW: Duration = Duration::from_secs(600);
+/// Run time after which a command that other services start after counts as long-running.
+const MAX_SETUP_PERIOD: Duration = Duration::from_secs(30);
+/// Run time after which a command counts as long-running, if nothing else shows its purpose.
+const MAX_ONE_SHOT_PERIOD: Duration = Duration::from_secs(600);
 
 /// The problems of a service. Each comes from the first slot that has the problem.
 #[derive(Debug, Default)]
 pub(crate) struct Diagnosis<'a> {
-    /// The last terminated task of a slot that fails repeatedly.
+    /// The last terminated task of a slot that exits repeatedly, with any exit code.
     pub(crate) crash_loop: Option<&'a Task>,
     /// The last task of a slot that its restart policy leaves empty.
     pub(crate) not_restarted: Option<&'a Task>,
-    /// Why a task has no node.
-    pub(crate) unschedulable: Option<&'a str>,
-    /// Whether a task fails its health check, or did so and has no stable replacement yet.
-    pub(crate) is_unhealthy: bool,
-    pub(crate) was_oom_killed: bool,
+    /// A task that has found no node.
+    pub(crate) unschedulable: Option<&'a Task>,
+    /// A task that fails its health check, or did so and has no stable replacement yet.
+    pub(crate) unhealthy: Option<&'a Task>,
+    /// Whether the restart delay is used to repeat a command that succeeds.
+    pub(crate) is_periodic: bool,
+    /// A task that was recently killed for lack of memory.
+    pub(crate) oom_killed: Option<&'a Task>,
     /// Whether the service is a job whose latest run has finished with failures.
     pub(crate) has_failed_run: bool,
 }
@@ -48,9 +55,16 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
                     == (last.spec_version, last.job_iteration)
                 && time_in_state(task, now) < FAILURE_WINDOW
         });
-        found.was_oom_killed |= tasks.iter().any(|task| task.status.oom_killed);
-        let is_stable = last.is_healthy() && time_in_state(last, now) >= STABLE_PERIOD;
-        let is_complete = is_done(last) || service.is_job() && last.state() == TaskState::Complete;
+        let oom_killed = tasks.iter().copied().find(|task| task.status.oom_killed);
+        found.oom_killed = found.oom_killed.or(oom_killed.map(Arc::as_ref));
+        // A slow loop has not ended until a task has clearly outlived the previous task.
+        let looping = tasks.last().filter(|_| tasks.len() >= MAX_CONSECUTIVE_EXITS as usize);
+        let period = looping.map_or(STABLE_PERIOD, |task| STABLE_PERIOD.max(2 * run_time(task)));
+        let is_stable = last.is_healthy() && time_in_state(last, now) >= period;
+        let is_complete = match service.is_job() {
+            true => last.state() == TaskState::Complete,
+            false => is_done(last) && !is_long_running(store, service, last),
+        };
         if !is_stable && !is_complete && !has_finished && !store.is_lost(last) {
             found.add_slot(service, last, &tasks, now);
         }
@@ -76,20 +90,57 @@ impl<'a> Diagnosis<'a> {
         }
         let is_waiting = last.is_live() && last.node.is_none() && last.held_until(now).is_none();
         if is_waiting && !last.status.error.is_empty() {
-            self.unschedulable.get_or_insert(&last.status.error);
+            self.unschedulable.get_or_insert(last);
         }
         let previous: &'a Task = terminated.last().copied().map_or(last, Arc::as_ref);
-        self.is_unhealthy |=
-            [last, previous].iter().any(|task| task.status.health() == Health::Unhealthy);
+        let is_unhealthy = |task: &&Task| task.status.health() == Health::Unhealthy;
+        self.unhealthy = self.unhealthy.or([last, previous].into_iter().find(is_unhealthy));
         // `failures` restarts from one after a run of ten seconds, so it misses slow loops.
-        let failed = terminated.iter().filter(|task| task.state() == TaskState::Failed).count();
+        let exits = terminated.iter().filter(|task| {
+            task.state() == TaskState::Failed
+                || task.state() == TaskState::Complete && !service.is_job()
+        });
         // A long restart delay is a common way to repeat a command that succeeds.
         let is_periodic = previous.status.error.is_empty()
+            && !is_server(service, previous)
             && policy.delay.is_some_and(|delay| std_duration(&delay) >= STABLE_PERIOD);
-        if !is_periodic && failed.max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize {
+        self.is_periodic |= is_periodic;
+        if !is_periodic
+            && exits.count().max(last.failures as usize) >= MAX_CONSECUTIVE_EXITS as usize
+        {
             self.crash_loop.get_or_insert(previous);
         }
     }
+}
+
+/// Returns whether clients or a health check expect the task to keep running.
+fn is_server(service: &Service, task: &Task) -> bool {
+    // A one-shot command can inherit a server's health check, but does not pass it.
+    task.status.health() == Health::Healthy
+        || !service.spec.ports.is_empty()
+        || service.routes().iter().any(|route| route.target_port().is_some())
+}
+
+/// Returns whether a task that exited with code 0 was meant to keep running. A compose file declares
+/// a database and a migration in the same way, so this is inferred.
+fn is_long_running(store: &Store, service: &Service, task: &Task) -> bool {
+    let is_awaited = |condition| {
+        let others = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
+        let mut dependencies = others.flat_map(|other| &other.spec.depends_on);
+        dependencies.any(|one| one.service == service.spec.name && one.condition() == condition)
+    };
+    // A migration that others only wait to start depends on its database. The database does not.
+    let is_backend =
+        || service.spec.depends_on.is_empty() && is_awaited(DependencyCondition::Started);
+    let ran = run_time(task);
+    (is_server(service, task)
+        || ran >= MAX_ONE_SHOT_PERIOD
+        || ran >= MAX_SETUP_PERIOD && is_backend())
+        && !is_awaited(DependencyCondition::Completed)
+}
+
+fn run_time(task: &Task) -> Duration {
+    Duration::from_secs(task.status.run_seconds.into())
 }
 
 fn time_in_state(task: &Task, now: SystemTime) -> Duration {

@@ -25,7 +25,7 @@ pub(crate) struct Requirement {
     excluded: BTreeSet<NodeId>,
     /// Whether the data has a record, or gets one when the task is assigned.
     pub(super) is_tracked: bool,
-    pub(super) record: Option<VolumeId>,
+    pub(crate) record: Option<VolumeId>,
     /// The owning slot, if replicas have separate data.
     pub(super) slot: Option<Slot>,
     pub(super) source: String,

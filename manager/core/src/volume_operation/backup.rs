@@ -7,7 +7,9 @@ mod policy;
 mod schedule;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use shoal_proto::api::time::system_time;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSource,
@@ -176,6 +178,14 @@ pub(super) fn step_secrets(
 ) -> Option<BackupSecrets> {
     let repository = operation.backup.as_ref()?.policy.as_ref()?.repository.as_ref()?;
     (operation.target_node_id == node).then(|| secrets(store, repository))
+}
+
+/// Returns the time between scheduled backups, if `operation` is a backup whose policy has a
+/// schedule.
+pub(crate) fn interval(operation: &VolumeOperation) -> Option<Duration> {
+    let schedule = policy::schedule(operation.backup.as_ref()?.policy.as_ref()?).ok()??;
+    let next = schedule.after(system_time(operation.started_at.as_ref()?))?;
+    schedule.after(next)?.duration_since(next).ok()
 }
 
 /// Updates a volume's backup status if `operation` is a backup that has just ended.

@@ -8,7 +8,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 const SHOP = `services:
   web:
     image: busybox
-    command: [sh, -c, "echo '${MARKUP}'; echo ready; exec sleep 3600"]
+    command: [sh, -c, "echo '${MARKUP}'; echo ready; exec httpd -f"]
     init: true
     environment: {PASSWORD: hunter2}
     ports: ["8080:80"]
@@ -152,6 +152,26 @@ export async function breakAndRollBack(ui: Dashboard) {
   await ui.audit();
   await ui.confirm("Roll back");
   await ui.sees(/^Complete$/, ui.card("Rollout of revision 3"));
+}
+
+const BROKEN = `services:
+  site: {image: busybox, command: httpd -f, init: true, x-shoal-ingress: "broken.test:3000"}
+  sick:
+    image: busybox
+    command: sleep 3600
+    init: true
+    healthcheck: {test: "wget -qO- http://127.0.0.1:81/", interval: 200ms, retries: 1}
+`;
+
+export async function explainOutages(ui: Dashboard) {
+  await deploy("broken", BROKEN, "--detach");
+  await ui.visit("/services/broken_sick");
+  await ui.sees("wget -qO- http://127.0.0.1:81/", ui.card("Problems"));
+  await ui.sees(/exit code 1 +wget.*Connection refused/, ui.card("Problems"));
+  await ui.link("the overview of broken_sick").waitFor();
+  await ui.visit("/services/broken_site");
+  await ui.sees("port 3000 refuses connections", ui.card("Routes"));
+  await ctl("stack", "rm", "broken");
 }
 
 export async function restart(ui: Dashboard) {

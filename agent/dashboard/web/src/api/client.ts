@@ -6,6 +6,7 @@ import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import {
   Alerts,
   Configs,
+  Containers,
   Control,
   Images,
   Ingress,
@@ -40,6 +41,7 @@ const transport = createGrpcWebTransport({
 export const api = {
   alerts: createClient(Alerts, transport),
   configs: createClient(Configs, transport),
+  containers: createClient(Containers, transport),
   control: createClient(Control, transport),
   images: createClient(Images, transport),
   ingress: createClient(Ingress, transport),

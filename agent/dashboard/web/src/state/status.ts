@@ -118,7 +118,7 @@ export function taskReason(task: Task): string {
   if (reason) return reason;
   if (task.status?.state !== TaskState.RUNNING) return task.status?.message ?? "";
   if (isLost(task)) return "its node is down";
-  if (task.status.health === Health.UNHEALTHY) return "its health check fails";
+  if (task.status.health === Health.UNHEALTHY) return task.status.message;
   if (isRecovering(task)) return `restarted after ${plural(task.failures, "failure")}`;
   return task.volumeWarning || task.status.mountWarning;
 }

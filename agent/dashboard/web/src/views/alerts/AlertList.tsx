@@ -7,7 +7,8 @@ import { alertsAbout } from "@/state/cluster";
 import { alertStatus } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Notice } from "@/ui/states";
-import { Message, Time } from "@/ui/text";
+import { Time } from "@/ui/text";
+import { NextStep } from "./NextStep";
 
 function subjectPath(subject?: AlertSubject): string {
   switch (subject?.kind) {
@@ -51,7 +52,7 @@ export function AlertList({ alerts, limit }: { alerts: readonly Alert[]; limit?:
               <p>{capitalize(alert.summary)}</p>
               {alert.detail && <p>{alert.detail}</p>}
               <p class="muted">
-                <Message text={alert.nextStep} />
+                <NextStep text={alert.nextStep} />
               </p>
             </div>
           </li>
@@ -71,7 +72,7 @@ export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
       {alert.detail && <p>{alert.detail}</p>}
-      <Message text={alert.nextStep} />
+      <p><NextStep text={alert.nextStep} /></p>
     </Notice>
   ));
 }

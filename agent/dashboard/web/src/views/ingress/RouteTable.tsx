@@ -1,14 +1,15 @@
 import { Link } from "wouter-preact";
 import { api } from "@/api/client";
 import { useQuery } from "@/api/hooks";
-import { type RouteStatus, RouteTls, type RouteTraffic } from "@/generated";
-import { formatLatency, formatNumber, formatPercent } from "@/model/format";
+import { RouteFailure, type RouteStatus, RouteTls, type RouteTraffic } from "@/generated";
+import { formatLatency, formatNumber, formatPercent, sentenceCase } from "@/model/format";
 import { paths } from "@/model/paths";
 import type { Status } from "@/state/status";
 import { Badge } from "@/ui/Badge";
 import { Card } from "@/ui/Card";
-import { Loaded, MissingNodes } from "@/ui/states";
+import { Loaded, MissingNodes, Notice } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
+import { NextStep } from "@/views/alerts/NextStep";
 import { usageInterval } from "@/views/usage/polling";
 import { certificateStatus } from "./Certificates";
 
@@ -22,7 +23,8 @@ export function useRoutes(stack?: string) {
   });
 }
 
-function routeStatus({ route, readyTasks, certificate }: RouteStatus): Status {
+function routeStatus({ route, readyTasks, certificate, failure }: RouteStatus): Status {
+  if (failure) return { tone: "bad", label: sentenceCase(RouteFailure[failure]) };
   if (readyTasks === 0 && !route?.redirect) return { tone: "bad", label: "No healthy task" };
   const tls = certificateStatus(certificate);
   if (route?.tls === RouteTls.NONE || tls.tone === "good")
@@ -81,6 +83,11 @@ export function RouteTable({ routes }: { routes: RouteStatus[] }) {
   const traffic = new Map(data?.routes.map((route) => [key(route), route]));
   return (
     <>
+      {routes.filter(({ failure }) => failure).map((row) => (
+        <Notice key={row.url} tone="bad" title={`${row.url}: ${row.error}`}>
+          <p><NextStep text={row.nextStep} /></p>
+        </Notice>
+      ))}
       <Table
         rows={routes.map((row) => ({ ...row, traffic: traffic.get(key(row.route)) }))}
         columns={COLUMNS}

@@ -42,12 +42,14 @@ export function ServiceSettings({ service: { spec } }: { service: Service }) {
   const container = task?.container;
   if (!spec || !task || !container) return null;
   const command = [...container.command, ...container.args].join(" ");
+  const check = container.healthcheck?.test.slice(1).join(" ");
   return (
     <Properties stacked>
       <Property name="Image">
         <code>{container.image}</code>
       </Property>
       <Property name="Command">{command ? <pre>{command}</pre> : null}</Property>
+      <Property name="Health check">{check ? <pre>{check}</pre> : null}</Property>
       <Property name="Environment">
         {container.env.length > 0 && (
           <details>

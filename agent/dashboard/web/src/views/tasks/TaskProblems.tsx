@@ -10,6 +10,7 @@ import { hasFailed, isCurrent, isProblem, taskReason, taskStatus } from "@/state
 import { canReadLogs } from "@/state/user";
 import { Card } from "@/ui/Card";
 import { Message } from "@/ui/text";
+import { HealthCheckResults } from "./HealthCheckResults";
 
 const MAX_PROBLEMS = 3;
 const EXCERPT_LINES = 8n;
@@ -52,6 +53,7 @@ function TaskProblem({ task, others }: { task: Task; others: number }) {
   const status = taskStatus(task);
   const predecessor = failedPredecessor(task);
   const logged = predecessor ?? task;
+  const checked = [task, logged].find(({ status }) => status?.healthCommand);
   return (
     <li data-tone={status.tone}>
       <CircleAlertIcon />
@@ -64,6 +66,7 @@ function TaskProblem({ task, others }: { task: Task; others: number }) {
           <Message text={taskReason(task)} />
         </p>
         {predecessor && <p class="muted">Previous task: {taskReason(predecessor)}</p>}
+        {checked && <HealthCheckResults task={checked} />}
         {logged.status?.containerId && canReadLogs(stackOfTask(task)) && (
           <LogExcerpt task={logged.id} />
         )}

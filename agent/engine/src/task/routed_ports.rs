@@ -1,0 +1,153 @@
+//! Checks whether a task listens on the ports that its HTTP routes use.
+//!
+//! The check reads the task's TCP table, so a working server sees no extra connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use shoal_proto::v1::{HttpRoute, RoutedPort, Task};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::node::Node;
+use crate::span;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// First interval between the checks of a closed port, which a starting server is about to open.
+const INITIAL_INTERVAL: Duration = Duration::from_millis(50);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum number of sockets that are read from each table.
+const MAX_LISTENERS: usize = 4096;
+/// Maximum number of open ports that are suggested in place of a closed port.
+const MAX_OTHER_PORTS: usize = 4;
+const LISTEN_STATE: &str = "0A";
+
+/// Publishes the routes of the local tasks to their [`PortWatcher`]s.
+pub(super) fn assign<'a>(node: &Node, tasks: impl Iterator<Item = (&'a str, &'a [HttpRoute])>) {
+    let ports = |routes: &[HttpRoute]| routes.iter().filter_map(HttpRoute::target_port).collect();
+    let new: BTreeMap<_, _> = tasks.map(|(id, routes)| (id.to_owned(), ports(routes))).collect();
+    if *node.routed_ports.borrow() != new {
+        node.routed_ports.send_replace(new);
+    }
+}
+
+/// Watches the routed ports of one task. It has no timer while the task has no routes.
+pub(super) struct PortWatcher {
+    assigned: watch::Receiver<BTreeMap<String, BTreeSet<u16>>>,
+    ports: BTreeSet<u16>,
+    interval: Duration,
+    next_check: Instant,
+}
+
+impl PortWatcher {
+    pub(super) fn new(node: &Node) -> Self {
+        Self {
+            assigned: node.routed_ports.subscribe(),
+            ports: BTreeSet::new(),
+            interval: INITIAL_INTERVAL,
+            next_check: Instant::now(),
+        }
+    }
+
+    /// Returns the state of the ports once it differs from `known`. It is cancel-safe.
+    pub(super) async fn changed(
+        &mut self,
+        task: &Task,
+        pid: u32,
+        known: &[RoutedPort],
+    ) -> Vec<RoutedPort> {
+        loop {
+            let ports =
+                self.assigned.borrow_and_update().get(&task.id).cloned().unwrap_or_default();
+            if ports != self.ports {
+                (self.ports, self.interval) = (ports, INITIAL_INTERVAL);
+                self.next_check = Instant::now();
+            }
+            tokio::select! {
+                Ok(()) = self.assigned.changed() => continue,
+                () = sleep_until(self.next_check), if !self.ports.is_empty() => {}
+                else => std::future::pending::<()>().await,
+            }
+            let found = Box::pin(check(task, pid, &self.ports)).await;
+            self.interval = match found.iter().flatten().all(|port| port.open) {
+                true => CHECK_INTERVAL,
+                false => CHECK_INTERVAL.min(self.interval * 5 / 4),
+            };
+            self.next_check = Instant::now() + self.interval;
+            if let Some(found) = found.filter(|found| found != known) {
+                return found;
+            }
+        }
+    }
+}
+
+/// Returns the state of `ports`, or `None` if the process has exited.
+async fn check(task: &Task, pid: u32, ports: &BTreeSet<u16>) -> Option<Vec<RoutedPort>> {
+    let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
+    let is_public = |socket: &&SocketAddr| !socket.ip().is_loopback();
+    let public: BTreeSet<u16> = sockets.iter().filter(is_public).map(SocketAddr::port).collect();
+    let mut found = Vec::new();
+    for &port in ports {
+        // A container can also forward the port with its own firewall rules.
+        let open = public.contains(&port) || connect(task, port).await.is_some();
+        let others = public.iter().filter(|_| !open).take(MAX_OTHER_PORTS);
+        found.push(RoutedPort {
+            port: port.into(),
+            open,
+            loopback_only: !open && sockets.iter().any(|socket| socket.port() == port),
+            other_ports: others.map(|port| u32::from(*port)).collect(),
+        });
+    }
+    Some(found)
+}
+
+async fn connect(task: &Task, port: u16) -> Option<TcpStream> {
+    let address: IpAddr = task.networks.first()?.address.split('/').next()?.parse().ok()?;
+    timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port))).await.ok()?.ok()
+}
+
+/// Returns the listening TCP sockets in the network namespace of a process.
+fn listeners(pid: u32) -> io::Result<Vec<SocketAddr>> {
+    let open = |name| File::open(format!("/proc/{pid}/net/{name}"));
+    let tables = [open("tcp")?].into_iter().chain(open("tcp6").ok());
+    // The kernel lists the listening sockets first.
+    let read = |table| BufReader::new(table).lines().skip(1).map_while(|line| parse(&line.ok()?));
+    Ok(tables.flat_map(|table| read(table).take(MAX_LISTENERS)).collect())
+}
+
+/// Returns the local address in a line of proc_net_tcp(5), if the socket is listening.
+fn parse(line: &str) -> Option<SocketAddr> {
+    let mut fields = line.split_ascii_whitespace();
+    let (address, port) = fields.nth(1)?.split_once(':')?;
+    fields.nth(1).filter(|state| *state == LISTEN_STATE)?;
+    // Each 32-bit word is printed in the host's byte order.
+    let words = u128::from_str_radix(address, 16).ok()?;
+    let word = |shift: u32| u128::from(u32::from_be((words >> shift) as u32)) << shift;
+    let address = match address.len() {
+        8 => Ipv4Addr::from_bits(word(0) as u32).into(),
+        _ => Ipv6Addr::from_bits(word(96) | word(64) | word(32) | word(0)).to_canonical(),
+    };
+    Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_listeners_of_both_families() {
+        for (local, expected) in [
+            ("00000000", "0.0.0.0:80"),
+            ("0100007F", "127.0.0.1:80"),
+            ("00000000000000000000000001000000", "[::1]:80"),
+            ("0000000000000000FFFF00000100007F", "127.0.0.1:80"),
+        ] {
+            assert_eq!(parse(&format!(" 0: {local}:0050 0:0 0A 0")), expected.parse().ok());
+            assert_eq!(parse(&format!(" 0: {local}:0050 0:0 01 0")), None);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Finds the routes whose requests fail, from the proxy's counters. Runs in the agent.
+
+mod health;
+mod tls_probe;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use shoal_proto::v1::{FailingRoute, ProxyUpdate};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use self::health::RouteHealth;
+use crate::proxy::{Outcomes, RouteStats};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The targets of the routes that have healthy tasks, by host and path.
+pub(crate) type Targets = BTreeMap<(String, String), Target>;
+
+/// Where a route sends its requests.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Target {
+    port: u16,
+    http2: bool,
+    /// The addresses of the healthy tasks. Never empty.
+    addresses: Vec<IpAddr>,
+}
+
+impl Target {
+    /// Returns whether what was observed about this target still applies to `new`.
+    fn overlaps(&self, new: &Self) -> bool {
+        (self.port, self.http2) == (new.port, new.http2)
+            && self.addresses.iter().any(|address| new.addresses.contains(address))
+    }
+}
+
+pub(crate) fn targets(config: &ProxyUpdate) -> Targets {
+    let mut targets = Targets::new();
+    for (service, routes) in &config.routes {
+        let addresses = config.endpoints.get(service).into_iter().flat_map(|all| &all.addresses);
+        let addresses: Vec<IpAddr> = addresses.flat_map(|text| text.parse()).collect();
+        for route in routes.routes.iter().filter(|_| !addresses.is_empty()) {
+            let Some(port) = route.target_port() else { continue };
+            let target = Target { port, http2: route.http2, addresses: addresses.clone() };
+            targets.insert((route.host.clone(), route.path.clone()), target);
+        }
+    }
+    targets
+}
+
+struct MonitoredRoute {
+    /// The target at the time of the last requests.
+    target: Target,
+    totals: [Outcomes; 2],
+    health: RouteHealth,
+}
+
+impl MonitoredRoute {
+    async fn update(&mut self, target: Target, totals: [Outcomes; 2]) {
+        let old = std::mem::replace(&mut self.totals, totals);
+        // The counters start at zero again if the proxy is restarted.
+        let new = [0, 1].map(|at| totals[at].zip(&old[at], |new, old| new.saturating_sub(*old)));
+        if self.health.needs_tls_probe(&new) {
+            self.health.expects_tls =
+                tls_probe::expects_tls(target.addresses[0], target.port).await;
+        }
+        if totals != old {
+            self.target = target;
+        }
+        self.health.record(&new, Instant::now());
+    }
+}
+
+/// Reads `stats` periodically while there are targets, and reports changes in the failing routes.
+pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
+    mut targets: watch::Receiver<Targets>,
+    stats: impl Fn() -> F,
+    report: &(dyn Fn(Vec<FailingRoute>) + Sync),
+) {
+    let mut routes: BTreeMap<(String, String), MonitoredRoute> = BTreeMap::new();
+    let (mut reported, mut next_poll) = (Vec::new(), Instant::now());
+    loop {
+        let has_targets = !targets.borrow().is_empty();
+        let polled = tokio::select! {
+            Ok(()) = targets.changed() => Vec::new(),
+            () = sleep_until(next_poll), if has_targets => {
+                next_poll = Instant::now() + POLL_INTERVAL;
+                stats().await
+            }
+            else => return,
+        };
+        routes.retain(|key, old| {
+            targets.borrow().get(key).is_some_and(|new| old.target.overlaps(new))
+        });
+        for RouteStats { host, path, outcomes: totals, .. } in polled {
+            let key = (host, path);
+            let Some(target) = targets.borrow().get(&key).cloned() else { continue };
+            let route = routes.entry(key).or_insert_with(|| MonitoredRoute {
+                target: target.clone(),
+                totals,
+                health: RouteHealth::default(),
+            });
+            route.update(target, totals).await;
+        }
+        let failing = Vec::from_iter(routes.iter().filter_map(|((host, path), route)| {
+            let (failure, recent) = route.health.failure(Instant::now())?;
+            let (host, path) = (host.clone(), path.clone());
+            Some(FailingRoute { host, path, failure: failure.into(), recent })
+        }));
+        if failing != reported {
+            reported.clone_from(&failing);
+            report(failing);
+        }
+    }
+}

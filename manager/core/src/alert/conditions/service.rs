@@ -1,0 +1,181 @@
+//! The alert conditions of a service: its tasks, its routes and its update.
+
+use std::time::Duration;
+
+use shoal_proto::v1::AlertCondition::{
+    CrashLoop, DeployFailed, JobFailed, OomKill, RouteFailing, ServiceDown, ServiceUnhealthy,
+    ServiceUnschedulable,
+};
+use shoal_proto::v1::{AlertSubject, TaskState, UpdateState};
+
+use super::{Scan, subject};
+use crate::alert::cause::Cause;
+use crate::alert::next_step;
+use crate::alert::planned::{self, Interruption, Interruptions};
+use crate::ingress::health::Reports;
+use crate::orchestrator::counts;
+use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
+use crate::store::{Service, Task};
+
+/// Time that a service gets to recover after the planned interruption of a service that it may use.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
+/// Grace period of a service whose start makes normal progress, such as a pull or a migration.
+const SLOW_START_PERIOD: Duration = Duration::from_secs(1800);
+
+impl Scan<'_> {
+    pub(super) fn service(
+        &mut self,
+        service: &Service,
+        routes: &Reports<'_>,
+        interruptions: &Interruptions,
+    ) {
+        self.update(service);
+        let tasks = counts(self.store, service);
+        if !service.is_job() && tasks.desired + tasks.completed == 0 {
+            return;
+        }
+        let found = diagnose(self.store, service, self.now);
+        self.failures(service, &found);
+        if let Some(task) = found.unschedulable {
+            self.unschedulable(service, task);
+        }
+        if service.is_job() {
+            self.job(service, &found);
+        } else if tasks.running > 0 {
+            self.routes(service, routes);
+        } else if tasks.desired > 0 && !found.is_periodic {
+            self.down(service, &found);
+        }
+        if let Some(interruption) = interruptions.affecting(service, self.now) {
+            self.allow_for(interruption, service, tasks.running >= tasks.desired);
+        }
+        // This comes last, because the end of an interruption does not fix it.
+        if let Some(task) = found.not_restarted {
+            let text = match task.state() {
+                TaskState::Complete => "has a stopped task that is not restarted",
+                _ => "has a failed task that is not restarted",
+            };
+            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
+            let step = next_step::not_restarted(task);
+            self.report_failure(ServiceUnhealthy, subject, text, &cause, &step);
+        }
+    }
+
+    fn service_subject(&self, service: &Service) -> AlertSubject {
+        let stack = self.stack_name(service);
+        AlertSubject { stack, ..subject("service", service.id, &service.spec.name) }
+    }
+
+    /// Delays the problems that the interruption of another service can cause.
+    fn allow_for(&mut self, interruption: Interruption, service: &Service, is_running: bool) {
+        for kind in [CrashLoop, ServiceUnhealthy, ServiceUnschedulable, ServiceDown, RouteFailing] {
+            let Some(problem) = self.problems.get_mut(&(kind, service.id.to_string())) else {
+                continue;
+            };
+            problem.is_expected |= interruption == Interruption::InProgress;
+            problem.grace_period = match kind {
+                // These problems last until a task has been stable for a while.
+                CrashLoop | ServiceUnhealthy if is_running => Duration::MAX,
+                _ => problem.grace_period.max(RECOVERY_PERIOD),
+            };
+        }
+    }
+
+    fn failures(&mut self, service: &Service, found: &Diagnosis<'_>) {
+        if let Some(task) = found.crash_loop {
+            let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
+            let text =
+                if task.status.error.is_empty() { "keeps restarting" } else { "keeps failing" };
+            self.report_failure(CrashLoop, subject, text, &cause, &next_step::exited(task));
+        }
+        if let Some(task) = found.unhealthy {
+            let (subject, cause) =
+                (self.service_subject(service), Cause::withheld(task.status_text()));
+            let step = next_step::unhealthy(task);
+            self.report_failure(ServiceUnhealthy, subject, "fails its health check", &cause, &step);
+        }
+        if let Some(task) = found.oom_killed {
+            let (subject, step) = (self.service_subject(service), next_step::exited(task));
+            self.report(OomKill, subject, "ran out of memory and was killed", &step);
+        }
+    }
+
+    fn unschedulable(&mut self, service: &Service, task: &Task) {
+        let store = self.store;
+        if planned::is_held(store, service) || planned::awaits_drained_node(store, service, task) {
+            return self.keep(ServiceUnschedulable, service.id);
+        }
+        let text = format!("cannot be scheduled: {}", task.status.error);
+        let (subject, step) =
+            (self.service_subject(service), next_step::unschedulable(store, task));
+        let problem = self.report(ServiceUnschedulable, subject, &text, &step);
+        if planned::awaits_predecessor(store, task) {
+            problem.grace_period = RECOVERY_PERIOD;
+        }
+    }
+
+    /// Reports a service without a healthy task, unless another condition names the cause.
+    fn down(&mut self, service: &Service, found: &Diagnosis<'_>) {
+        self.keep(RouteFailing, service.id);
+        let store = self.store;
+        let causes = [found.crash_loop, found.not_restarted, found.unschedulable, found.unhealthy];
+        if causes.iter().any(Option::is_some) || planned::is_held(store, service) {
+            return self.keep(ServiceDown, service.id);
+        }
+        let Some(task) = store.service_tasks(service.id).max_by_key(|task| task.order()) else {
+            return;
+        };
+        // The status message is omitted, because it changes with the progress of a pull.
+        let reason = if store.is_lost(task) { "its node is down" } else { &task.waiting_for };
+        let (subject, cause) = (self.service_subject(service), Cause::quoted(reason));
+        let step = next_step::not_running(store, service, task);
+        let problem =
+            self.report_failure(ServiceDown, subject, "has no running task", &cause, &step);
+        if planned::is_starting(store, service, task) {
+            problem.grace_period = SLOW_START_PERIOD;
+        }
+    }
+
+    fn routes(&mut self, service: &Service, reports: &Reports<'_>) {
+        let routes = service.routes().iter();
+        let failing = routes.filter_map(|route| Some((route, reports.failure(service, route)?)));
+        match failing.min_by_key(|(_, failure)| !failure.is_recent) {
+            Some((route, failure)) if failure.is_recent => {
+                let (host, path) = (&route.host, route.path.trim_end_matches('/'));
+                let text = format!("fails requests for {host}{path}: {}", failure.reason);
+                self.report(RouteFailing, self.service_subject(service), &text, &failure.next_step);
+            }
+            Some(_) => self.keep(RouteFailing, service.id),
+            None => {}
+        }
+    }
+
+    fn job(&mut self, service: &Service, found: &Diagnosis<'_>) {
+        if found.has_failed_run {
+            let (subject, cause) =
+                (self.service_subject(service), Cause::withheld(&service.job.message));
+            let step = next_step::failed_job(self.store, service);
+            self.report_failure(JobFailed, subject, "failed its last run", &cause, &step);
+        } else if service.job.ended_at.is_none() {
+            self.keep(JobFailed, service.id);
+        }
+    }
+
+    fn update(&mut self, service: &Service) {
+        let (name, update) = (&service.spec.name, &service.update);
+        let outcome = match update.state() {
+            UpdateState::Paused => "failed to update and is paused",
+            UpdateState::RollbackPaused => "failed to roll back and is paused",
+            _ if update.after_failure && self.is_recent(update.started_at) => {
+                "failed to update and was rolled back"
+            }
+            UpdateState::Updating | UpdateState::RollingBack => {
+                return self.keep(DeployFailed, service.id);
+            }
+            _ => return,
+        };
+        let step = format!("Find the cause with `ctl service ps {name}`, then deploy a fix.");
+        let (subject, cause) = (self.service_subject(service), Cause::withheld(&update.message));
+        self.report_failure(DeployFailed, subject, outcome, &cause, &step);
+    }
+}

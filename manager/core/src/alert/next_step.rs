@@ -1,0 +1,229 @@
+//! Chooses an alert's next step from the state that caused the problem, never from an error's text.
+
+use shoal_proto::v1::{
+    Health, NodeAvailability, NodeCondition, NodeState, TaskActivity, TaskState, VolumeOperation,
+    VolumeOperationKind,
+};
+
+use super::planned;
+use crate::placement::PlacementRules;
+use crate::store::{Node, Service, Store, Task, Volume};
+use crate::volume::placement;
+use crate::volume::unavailable::Unavailable;
+
+/// Returns the next step for a task that has terminated.
+pub(super) fn exited(task: &Task) -> String {
+    let (name, status) = (&task.service_name, &task.status);
+    let has_limit =
+        task.spec.container().limits.as_ref().is_some_and(|limits| limits.memory_bytes > 0);
+    match (task.state(), status.health(), status.exit_code) {
+        _ if status.oom_killed && has_limit => {
+            format!("Raise the limit: `ctl service update --limit-memory SIZE {name}`.")
+        }
+        _ if status.oom_killed => {
+            "The service has no memory limit. Find what fills its node with `ctl stats`.".to_owned()
+        }
+        (TaskState::Rejected, ..) => format!(
+            "No container was started. Fix the image, mount or setting that `ctl service ps \
+             --no-trunc {name}` names."
+        ),
+        (TaskState::Complete, ..) => "Keep the command in the foreground. If it is meant to exit, \
+                                      set `restart: on-failure` or make it a job."
+            .to_owned(),
+        (_, _, Some(126 | 127)) => {
+            "Check that the command exists in the image and is executable.".to_owned()
+        }
+        (_, Health::Unhealthy, _) => unhealthy(task),
+        (_, Health::Starting, _) if !status.failed_during_startup => {
+            format!("{} If it needs longer to start, raise `start_period`.", unhealthy(task))
+        }
+        _ => read_logs(name),
+    }
+}
+
+fn read_logs(service: &str) -> String {
+    format!("Find the cause with `ctl service logs {service}`.")
+}
+
+/// Returns the next step for a task that fails its health check.
+pub(super) fn unhealthy(task: &Task) -> String {
+    format!(
+        "See the health check's command and output with `ctl service ps {}`.",
+        task.service_name
+    )
+}
+
+/// Returns the next step for a task that its restart policy does not replace.
+pub(super) fn not_restarted(task: &Task) -> String {
+    let restart = format!("Start it again with `ctl service restart {}`", task.service_name);
+    match task.state() {
+        TaskState::Complete => format!(
+            "{restart}, and set `restart: always`. If it is meant to exit, set `deploy.mode: \
+             replicated-job`."
+        ),
+        _ => format!("{} {restart}.", exited(task)),
+    }
+}
+
+/// Returns the next step for a job whose last run has failed.
+pub(super) fn failed_job(store: &Store, job: &Service) -> String {
+    let failed = store.service_tasks(job.id).filter(|task| {
+        task.job_iteration == job.job.iteration
+            && matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+    });
+    let (name, last) = (&job.spec.name, failed.max_by_key(|task| task.order()));
+    let step = last.map_or_else(|| read_logs(name), |task| exited(task));
+    format!("{step} Rerun the job with `ctl service update --force {name}`.")
+}
+
+/// Returns the next step for a service whose newest task has not started.
+pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> String {
+    if let Some(other) = planned::failed_dependency(store, service, task) {
+        let name = &other.spec.name;
+        return match other.is_stopped() {
+            true => format!("Start its dependency with `ctl service start {name}`."),
+            false => format!("Fix its dependency first: see `ctl service ps {name}`."),
+        };
+    }
+    let node = task.node.and_then(|id| store.node(id));
+    node.and_then(|node| unavailable_node(node)).unwrap_or_else(|| match task.status.activity() {
+        TaskActivity::PullingImage => "Check the node's connection to the registry.".to_owned(),
+        TaskActivity::AwaitingHealthCheck => unhealthy(task),
+        _ => format!("See what it waits for with `ctl service ps {}`.", task.service_name),
+    })
+}
+
+/// Returns how to make a node accept tasks, or `None` if it does.
+fn unavailable_node(node: &Node) -> Option<String> {
+    let name = node.shell_safe_name();
+    if node.status.state() != NodeState::Ready
+        || node.condition() == Some(NodeCondition::Restarting)
+    {
+        Some(format!("Bring node {name} back."))
+    } else if node.spec.availability() != NodeAvailability::Active {
+        Some(format!("Run `ctl node update --availability active {name}`."))
+    } else {
+        node.condition().map(|_| format!("Free disk space on node {name}."))
+    }
+}
+
+/// Returns the next step for a task that has found no node.
+pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
+    let see_error =
+        format!("Follow the advice in `ctl service ps --no-trunc {}`.", task.service_name);
+    if task.state() < TaskState::Pending {
+        return "Free the address or port that the error names, or use a larger subnet.".to_owned();
+    }
+    let data = match placement::for_task(store, task) {
+        Ok(data) => data,
+        Err(error) => return unavailable_data(store, &error).unwrap_or(see_error),
+    };
+    let rules = PlacementRules::from_spec(&task.spec);
+    let nodes = Vec::from_iter(store.nodes().filter(|node| {
+        task.pinned_node.is_none_or(|id| id == node.id)
+            && rules.violation(node).is_none()
+            && data.iter().all(|one| one.allows(node.id))
+    }));
+    let pinned = data.iter().filter(|one| one.only.is_some());
+    let volume = pinned.filter_map(|one| store.volume(one.record?)).min_by_key(|one| one.is_path());
+    let step = match nodes.iter().find_map(|node| unavailable_node(node)) {
+        Some(step) if nodes.iter().all(|node| unavailable_node(node).is_some()) => step,
+        Some(step) => {
+            format!("{step} If that is not enough: {}", capacity(task).unwrap_or(&see_error))
+        }
+        None if nodes.is_empty() => {
+            "Change the service's constraints or platform, or label a node \
+                                     with `ctl node update --label-add KEY=VALUE NODE`."
+                .to_owned()
+        }
+        None => capacity(task).map_or(see_error, str::to_owned),
+    };
+    match volume {
+        Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
+            format!("{step} {}", lost_data(volume))
+        }
+        Some(volume) if !volume.is_path() => {
+            format!("{step} Or run `ctl volume move {} --to NODE`.", volume.unique_name())
+        }
+        _ => step,
+    }
+}
+
+/// Returns the next step for a task that does not fit on its nodes, if only one of its settings can
+/// be the reason.
+fn capacity(task: &Task) -> Option<&'static str> {
+    let (spec, placement) = (&task.spec, task.spec.placement());
+    let limits = [
+        (
+            spec.reservations.is_some_and(|all| all != Default::default())
+                || !spec.generic_reservations.is_empty(),
+            "Lower the service's reservations, or add a node.",
+        ),
+        (
+            task.ports.iter().any(|port| port.is_fixed_host_port()),
+            "Publish another host port, run fewer replicas, or add a node.",
+        ),
+        (placement.max_replicas_per_node > 0, "Raise `max_replicas_per_node`, or add a node."),
+        (!placement.affinities.is_empty(), "Relax the service's affinity rules, or add a node."),
+    ];
+    let mut steps = limits.into_iter().filter(|(applies, _)| *applies).map(|(_, step)| step);
+    let first = steps.next()?;
+    Some(steps.next().map_or(first, |_| "Relax the limit that the error names, or add a node."))
+}
+
+fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
+    let lost = |name: &str| store.volume_by_name(name).map(|volume| lost_data(volume));
+    Some(match error {
+        Unavailable::NodeRemoved { name, node } => {
+            format!("Rejoin the host of {node} and run `ctl node reclaim NODE`. {}", lost(name)?)
+        }
+        Unavailable::Missing { name, node } => {
+            format!("Mount the volume's disk on {node} and restart its agent. {}", lost(name)?)
+        }
+        Unavailable::Deleted { name, .. } => lost(name)?,
+        Unavailable::External { name } => format!("Run `ctl volume create {name}`."),
+        _ => return None,
+    })
+}
+
+/// Lists the ways to replace a volume's data, starting with its backup.
+fn lost_data(volume: &Volume) -> String {
+    let name = volume.unique_name();
+    let backup = volume.backup.succeeded_at.map(|at| {
+        let at = shoal_proto::Timestamp { nanos: 0, ..at };
+        format!("restore the backup of {at} with `ctl volume restore {name} --force`")
+    });
+    let copy = volume
+        .stale_copies
+        .last()
+        .map(|_| format!("use an older copy with `ctl volume adopt {name} --node NODE`"));
+    let empty = format!("start empty with `ctl volume reset {name}`");
+    let choices = Vec::from_iter(backup.into_iter().chain(copy).chain([empty]));
+    format!("If the data is lost, {}.", choices.join(", or "))
+}
+
+/// Names what a volume operation depends on.
+fn dependencies(operation: &VolumeOperation) -> &'static str {
+    match operation.backup.as_ref().and_then(|job| job.policy.as_ref()) {
+        Some(policy) if policy.dump.is_some() => "the dump command and the repository",
+        Some(_) => "the repository",
+        None if operation.kind() == VolumeOperationKind::Move => "both nodes and their connection",
+        None => "the client that sends the data",
+    }
+}
+
+/// Returns the next step for a volume operation that takes too long.
+pub(super) fn slow(volume: &Volume, operation: &VolumeOperation) -> String {
+    let (parts, kind, name) = (dependencies(operation), operation.kind(), volume.unique_name());
+    format!("Check {parts}. To end the {kind}, run `ctl volume cancel {name}`.")
+}
+
+/// Returns the next step for a volume whose last backup has failed.
+pub(super) fn failed_backup(store: &Store, volume: &Volume) -> String {
+    let node = volume.node.and_then(|id| store.node(id));
+    let fix = match node.filter(|node| node.status.state() == NodeState::Down) {
+        Some(node) => format!("Bring node {} back", node.shell_safe_name()),
+        None => "Fix the cause".to_owned(),
+    };
+    format!("{fix}, then run `ctl volume backup {}`.", volume.unique_name())
+}

@@ -1,0 +1,145 @@
+//! Recognizes the downtime that an operator has asked for, which raises no alert while it goes well.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::{ServiceId, Timestamp};
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::{RunState, TaskActivity, TaskState, VolumeOperationKind};
+
+use crate::ingress::health::ready_tasks;
+use crate::store::{Service, Store, Task, Volume};
+
+/// How long the replacement of a service's only task can explain the problems of its clients.
+const MAX_RESTART_PERIOD: Duration = Duration::from_secs(60);
+/// How long an interruption is remembered. It covers a restart delay and a stable run.
+const AFTERMATH_PERIOD: Duration = Duration::from_secs(180);
+
+/// The state of a planned interruption.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Interruption {
+    InProgress,
+    Recent,
+}
+
+/// When each service was last seen stopped on purpose, by the IDs of its stack and its networks.
+/// Any service in these may be its client, because `depends_on` is optional.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Interruptions(BTreeMap<String, BTreeMap<ServiceId, SystemTime>>);
+
+impl Interruptions {
+    pub(super) fn updated(&self, store: &Store, now: SystemTime) -> Self {
+        let mut all = self.0.clone();
+        all.retain(|_, services| {
+            services.retain(|_, at| abs_diff(now, *at) < AFTERMATH_PERIOD);
+            !services.is_empty()
+        });
+        let held = store.busy_volumes().flat_map(|volume| held_services(store, volume));
+        for service in store.services().filter(|one| is_restarting(store, one, now)).chain(held) {
+            for scope in scopes(service) {
+                all.entry(scope).or_default().insert(service.id, now);
+            }
+        }
+        Self(all)
+    }
+
+    /// Returns the state of the latest interruption of another service that `service` may use.
+    pub(super) fn affecting(&self, service: &Service, now: SystemTime) -> Option<Interruption> {
+        let others = scopes(service).filter_map(|scope| self.0.get(&scope)).flatten();
+        let latest = others.filter(|(id, _)| **id != service.id).map(|(_, at)| *at).max()?;
+        Some(if latest == now { Interruption::InProgress } else { Interruption::Recent })
+    }
+}
+
+fn scopes(service: &Service) -> impl Iterator<Item = String> {
+    let networks = service.spec.task.iter().flat_map(|task| &task.networks);
+    networks.map(|one| one.network_id.clone()).chain(service.stack.map(|id| id.to_string()))
+}
+
+/// Returns the services that have a task waiting for the operation on a volume.
+pub(super) fn held_services<'a>(
+    store: &'a Store,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    // The users of a volume on a drained node wait during all phases of its move.
+    let is_moving =
+        volume.running_operation().is_some_and(|one| one.kind() == VolumeOperationKind::Move);
+    let users = volume.services().filter(move |_| is_moving || volume.held_by().is_some());
+    users.filter_map(move |name| store.service_by_name(name)).filter(move |service| {
+        store.service_tasks(service.id).any(|task| task.is_live() && task.node.is_none())
+    })
+}
+
+/// Returns whether a service waits for a volume operation, which has its own alert.
+pub(super) fn is_held(store: &Store, service: &Service) -> bool {
+    let volumes = store.service_volumes(&service.spec.name);
+    volumes.flat_map(|volume| held_services(store, volume)).any(|held| held.id == service.id)
+}
+
+/// Returns whether a service has no healthy task because the managers are replacing it.
+fn is_restarting(store: &Store, service: &Service, now: SystemTime) -> bool {
+    let is_recent = |at: &Timestamp| abs_diff(now, system_time(at)) < MAX_RESTART_PERIOD;
+    let is_replacement = |task: &Arc<Task>| {
+        let is_stopped = |old: &Arc<Task>| {
+            !old.is_live() && matches!(old.state(), TaskState::Running | TaskState::Shutdown)
+        };
+        task.is_live()
+            && task.failures == 0
+            && task.state() < TaskState::Running
+            && is_recent(&task.meta.created_at)
+            && predecessor(store, task).is_some_and(is_stopped)
+    };
+    let newest = || store.service_tasks(service.id).max_by_key(|task| task.order());
+    let is_stopping = service.run.state() == RunState::Restarting
+        && service.run.changed_at.as_ref().is_some_and(is_recent);
+    !service.is_job()
+        && ready_tasks(store, service).next().is_none()
+        && (is_stopping || newest().is_some_and(is_replacement))
+}
+
+/// Returns the previous task in a task's slot.
+fn predecessor<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<Task>> {
+    let tasks = store.service_tasks(task.service);
+    let older = tasks.filter(|old| old.slot == task.slot && old.order() < task.order());
+    older.max_by_key(|old| old.order())
+}
+
+/// Returns whether the previous task in the slot is still stopping.
+pub(super) fn awaits_predecessor(store: &Store, task: &Task) -> bool {
+    predecessor(store, task)
+        .is_some_and(|old| !old.is_live() && old.holds_resources() && !store.is_lost(old))
+}
+
+/// Returns whether a replica waits for the end of its node's maintenance while others serve.
+pub(super) fn awaits_drained_node(store: &Store, service: &Service, task: &Task) -> bool {
+    predecessor(store, task).is_some_and(|old| store.is_on_drained_node(old))
+        && ready_tasks(store, service).next().is_some()
+}
+
+/// Returns whether a task follows no failure and is on its normal way to running.
+pub(super) fn is_starting(store: &Store, service: &Service, task: &Task) -> bool {
+    let is_blocked = store.is_lost(task)
+        || task.status.activity() == TaskActivity::AwaitingDiskSpace
+        || predecessor(store, task).is_some_and(|old| store.is_lost(old))
+        || failed_dependency(store, service, task).is_some();
+    task.failures == 0 && !is_blocked
+}
+
+/// Returns a dependency of a waiting task that is failing or stopped.
+pub(super) fn failed_dependency<'a>(
+    store: &'a Store,
+    service: &Service,
+    task: &Task,
+) -> Option<&'a Arc<Service>> {
+    let awaited = service.spec.depends_on.iter().filter(|_| !task.waiting_for.is_empty());
+    let awaited = awaited.filter(|dependency| dependency.required);
+    awaited.filter_map(|dependency| store.service_by_name(&dependency.service)).find(|other| {
+        let last = store.service_tasks(other.id).max_by_key(|task| task.order());
+        other.run.state() == RunState::Stopped || last.is_some_and(|last| match last.state() {
+            TaskState::Failed | TaskState::Rejected => true,
+            TaskState::Running => !last.is_healthy(),
+            _ => last.is_live() && last.failures > 1,
+        })
+    })
+}

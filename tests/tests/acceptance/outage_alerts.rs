@@ -1,0 +1,96 @@
+//! Real outages raise their alerts within two minutes, and a backup that stops a service raises none.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use shoal_tests::{Agent, Output, images_missing, serial_guard, skip, until};
+
+use crate::data_safety::backups;
+use crate::ingress::self_signed;
+
+const MODES: [&str; 5] = ["working", "writes", "tls", "hung", "local"];
+const ALERTS: [&str; 7] = [
+    "writes.test: many write requests",
+    "tls.test: port 8000 expects TLS",
+    "hung.test: port 8000 does not respond",
+    "local.test: port 8000 refuses connections; the task listens only on localhost",
+    "app_db has a stopped task that is not restarted: its command exited with code 0",
+    "app_loop keeps restarting",
+    "Services:  2/8 healthy",
+];
+
+#[test]
+#[ignore = "make acceptance"]
+fn outages_raise_alerts_within_two_minutes() {
+    let _turn = serial_guard();
+    if skip() || images_missing(["python"]) {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_packed("python");
+    agent.import_busybox();
+    self_signed(&agent, "tls", "DNS:tls.test");
+    let _ = agent.file("app.py", include_str!("outage_alerts.py"));
+    let servers = MODES.map(|mode| {
+        format!(
+            "  {mode}: {{image: python, command: python3 /app {mode}, configs: [app, cert, key], \
+             init: true, x-shoal-ingress: {{host: {mode}.test, port: 8000, tls: none}}}}\n"
+        )
+    });
+    let file = "configs: {app: {file: app.py}, cert: {file: tls.crt}, key: {file: tls.key}}
+services:
+  db: {image: busybox, command: sleep 20, healthcheck: {test: 'true'}}
+  loop: {image: busybox, command: sleep 15, restart: always}
+  once: {image: busybox, command: sleep 15}
+";
+    let file = agent.file("app.yml", &(file.to_owned() + &servers.concat()));
+    agent.must(&["stack", "deploy", "-f", &file, "app"]);
+
+    let started = Instant::now();
+    loop {
+        for method in ["GET", "POST"] {
+            let mut curl = agent.host.command("curl");
+            curl.args(["-sZ", "-m", "1", "--noproxy", "*", "--connect-to", "::127.0.0.1:"]);
+            let _ = Output::of(curl.args([
+                "-X",
+                method,
+                &format!("http://{{{}}}.test", MODES.join(",")),
+            ]));
+        }
+        let status = agent.ctl(&["status"]).stdout;
+        if ALERTS.iter().all(|alert| status.contains(alert)) {
+            break;
+        }
+        assert!(started.elapsed() < Duration::from_secs(120), "{status}");
+    }
+    agent.must(&["service", "update", "--args", "python3 /app working", "app_writes"]);
+    let status = || agent.ctl(&["status"]).stdout;
+    until("the fix resolves the alert", status, |status| !status.contains("app_writes"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn backup_that_stops_a_service_raises_no_alert() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let repository = agent.dir().join("backups");
+    std::fs::create_dir(&repository).unwrap();
+    backups::deploy(&agent, repository.to_str().unwrap(), "stop: true");
+    std::thread::scope(|scope| {
+        scope.spawn(|| backups::ctl(&agent, 0, "volume backup app_data"));
+        until("the service is stopped", || agent.running("app"), Vec::is_empty);
+        let restic = backups::helper_of(&agent, "--host=");
+        let signal =
+            |name| Command::new("kill").arg(name).arg(restic.file_name().unwrap()).status();
+        assert!(signal("-STOP").unwrap().success());
+        // Exceed the grace period of a task that has no node.
+        std::thread::sleep(Duration::from_secs(25));
+        let status = agent.ctl(&["status"]).stdout;
+        signal("-CONT").unwrap();
+        assert!(status.contains("0/1 healthy") && !status.contains("app_"), "{status}");
+    });
+}
