@@ -7,12 +7,12 @@ pub mod archive;
 mod cause;
 mod conditions;
 pub(crate) mod deploy_notice;
+mod next_step;
 pub mod notifier;
 pub mod outbox;
+mod planned;
 pub mod sender;
 pub mod silence;
-mod next_step;
-mod planned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -63,6 +63,13 @@ services:
         }
         assert!(started.elapsed() < Duration::from_secs(120), "{status}");
     }
+    for command in [&["service", "restart", "app_db"][..], &["stack", "deploy", "-f", &file, "app"]]
+    {
+        let status = || agent.ctl(&["status"]).stdout;
+        until("the database has exited", status, |status| status.contains("app_db has a stopped"));
+        agent.must(command);
+        until("the database runs", status, |status| !status.contains("app_db has a stopped"));
+    }
     agent.must(&["service", "update", "--args", "python3 /app working", "app_writes"]);
     let status = || agent.ctl(&["status"]).stdout;
     until("the fix resolves the alert", status, |status| !status.contains("app_writes"));

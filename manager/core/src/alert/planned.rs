@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_proto::{ServiceId, Timestamp};
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{RunState, TaskActivity, TaskState, VolumeOperationKind};
+use shoal_proto::{ServiceId, Timestamp};
 
 use crate::ingress::health::ready_tasks;
 use crate::store::{Service, Store, Task, Volume};
@@ -136,10 +136,11 @@ pub(super) fn failed_dependency<'a>(
     let awaited = awaited.filter(|dependency| dependency.required);
     awaited.filter_map(|dependency| store.service_by_name(&dependency.service)).find(|other| {
         let last = store.service_tasks(other.id).max_by_key(|task| task.order());
-        other.run.state() == RunState::Stopped || last.is_some_and(|last| match last.state() {
-            TaskState::Failed | TaskState::Rejected => true,
-            TaskState::Running => !last.is_healthy(),
-            _ => last.is_live() && last.failures > 1,
-        })
+        other.run.state() == RunState::Stopped
+            || last.is_some_and(|last| match last.state() {
+                TaskState::Failed | TaskState::Rejected => true,
+                TaskState::Running => !last.is_healthy(),
+                _ => last.is_live() && last.failures > 1,
+            })
     })
 }

@@ -1,6 +1,6 @@
-mod routing;
 mod outages;
 mod planned_operations;
+mod routing;
 
 use std::num::NonZeroU64;
 

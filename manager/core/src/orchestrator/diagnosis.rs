@@ -63,7 +63,7 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
         let is_stable = last.is_healthy() && time_in_state(last, now) >= period;
         let is_complete = match service.is_job() {
             true => last.state() == TaskState::Complete,
-            false => is_done(last) && !is_long_running(store, service, last),
+            false => is_finished_work(store, service, last),
         };
         if !is_stable && !is_complete && !has_finished && !store.is_lost(last) {
             found.add_slot(service, last, &tasks, now);
@@ -111,6 +111,11 @@ impl<'a> Diagnosis<'a> {
             self.crash_loop.get_or_insert(previous);
         }
     }
+}
+
+/// Returns whether a task has succeeded and was meant to exit, so that a start does not repeat it.
+pub(super) fn is_finished_work(store: &Store, service: &Service, task: &Task) -> bool {
+    is_done(task) && (service.is_job() || !is_long_running(store, service, task))
 }
 
 /// Returns whether clients or a health check expect the task to keep running.

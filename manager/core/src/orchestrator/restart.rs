@@ -59,7 +59,7 @@ pub(crate) fn retry_now(
         let policy = task.spec.restart.unwrap_or_default();
         task.state().is_terminal()
             && task.desired < TaskState::Shutdown
-            && !is_done(task)
+            && !super::diagnosis::is_finished_work(store, service, task)
             && decide(&policy, task, context.now) == Decision::NoRestart
     };
     for task in store.service_tasks(service.id).filter(is_given_up) {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{DependencyCondition, RunState, TaskState};
 
-use super::restart::is_done;
+use super::diagnosis::is_finished_work;
 use super::{counts, dependency, stop};
 use crate::clock_random::Context;
 use crate::store::{Changes, Service, Store, Task};
@@ -93,7 +93,7 @@ pub(super) fn reconcile<'a>(
     let is_cycle = active.iter().all(|service| needed.contains_key(&service.id));
     let mut is_finished = active.is_empty();
     for service in stopped.iter().filter(|one| is_cycle || !needed.contains_key(&one.id)) {
-        for task in store.service_tasks(service.id).filter(|task| must_stop(service, task)) {
+        for task in store.service_tasks(service.id).filter(|task| must_stop(store, service, task)) {
             is_finished = false;
             stop(task, TaskState::Shutdown, || "service was stopped".to_owned(), context, changes);
         }
@@ -107,8 +107,12 @@ pub(super) fn reconcile<'a>(
 
 /// Returns whether to mark the task for shutdown, which makes a start replace it. Finished work
 /// is not repeated, but a failed task of a long-running service gets another attempt.
-fn must_stop(service: &Service, task: &Task) -> bool {
-    let is_finished = if service.is_job() { task.state().is_terminal() } else { is_done(task) };
+fn must_stop(store: &Store, service: &Service, task: &Task) -> bool {
+    let is_finished = if service.is_job() {
+        task.state().is_terminal()
+    } else {
+        is_finished_work(store, service, task)
+    };
     task.desired <= TaskState::Running && !is_finished
 }
 

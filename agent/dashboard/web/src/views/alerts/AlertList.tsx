@@ -72,7 +72,9 @@ export function AlertNotices({ id }: { id: string }) {
   return alertsAbout(id).map((alert) => (
     <Notice key={alert.id} tone={alertStatus(alert).tone} title={capitalize(alert.summary)}>
       {alert.detail && <p>{alert.detail}</p>}
-      <p><NextStep text={alert.nextStep} /></p>
+      <p>
+        <NextStep text={alert.nextStep} />
+      </p>
     </Notice>
   ));
 }

@@ -83,11 +83,15 @@ export function RouteTable({ routes }: { routes: RouteStatus[] }) {
   const traffic = new Map(data?.routes.map((route) => [key(route), route]));
   return (
     <>
-      {routes.filter(({ failure }) => failure).map((row) => (
-        <Notice key={row.url} tone="bad" title={`${row.url}: ${row.error}`}>
-          <p><NextStep text={row.nextStep} /></p>
-        </Notice>
-      ))}
+      {routes
+        .filter(({ failure }) => failure)
+        .map((row) => (
+          <Notice key={row.url} tone="bad" title={`${row.url}: ${row.error}`}>
+            <p>
+              <NextStep text={row.nextStep} />
+            </p>
+          </Notice>
+        ))}
       <Table
         rows={routes.map((row) => ({ ...row, traffic: traffic.get(key(row.route)) }))}
         columns={COLUMNS}

@@ -14,10 +14,12 @@ export function HealthCheckResults({ task }: { task: Task }) {
     [task.id],
     { intervalMs: POLL_INTERVAL_MS },
   );
-  const results = data?.healthResults.slice(-MAX_RESULTS).map(({ finishedAt, exitCode, output }) => {
-    const time = finishedAt ? timestampDate(finishedAt).toLocaleTimeString() : "";
-    return shortenLine(`${time}  exit code ${exitCode}  ${output.trim()}`);
-  });
+  const results = data?.healthResults
+    .slice(-MAX_RESULTS)
+    .map(({ finishedAt, exitCode, output }) => {
+      const time = finishedAt ? timestampDate(finishedAt).toLocaleTimeString() : "";
+      return shortenLine(`${time}  exit code ${exitCode}  ${output.trim()}`);
+    });
   return (
     <>
       <p>
