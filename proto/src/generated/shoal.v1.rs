@@ -689,13 +689,13 @@ pub enum AlertCondition {
     NodeDown = 2,
     /// A manager does not answer the leader, although its node is not down.
     ManagerUnreachable = 3,
-    /// The filesystem of a node's data directory is full or nearly full.
+    /// The filesystem of a node's data directory is nearly full.
     DiskNearlyFull = 4,
-    /// A replica of a service fails repeatedly. The alert lasts through its short runs.
+    /// A replica of a service exits repeatedly. The alert lasts through its short runs.
     CrashLoop = 5,
     /// A task of a service was recently killed for lack of memory.
     OomKill = 6,
-    /// A replica of a service fails its health check, or has failed and is not restarted.
+    /// A replica of a service fails its health check, or has exited and is not restarted.
     ServiceUnhealthy = 7,
     /// No node can run a task of a service.
     ServiceUnschedulable = 8,
@@ -713,6 +713,16 @@ pub enum AlertCondition {
     IngressFailed = 14,
     /// Overlay packets do not pass between two nodes that are both ready.
     NetworkPathBroken = 15,
+    /// The requests of a service's HTTP route fail, although the service has healthy tasks.
+    RouteFailing = 16,
+    /// A service has no running task, and no other alert says why.
+    ServiceDown = 17,
+    /// A node cannot write to its data directory.
+    DiskFull = 18,
+    /// A backup has been running for longer than the interval of its schedule.
+    BackupOverdue = 19,
+    /// A backup, move, restore or import has kept a volume's services stopped for too long.
+    VolumeOperationSlow = 20,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -737,6 +747,11 @@ impl AlertCondition {
             Self::LogShippingFailed => "ALERT_CONDITION_LOG_SHIPPING_FAILED",
             Self::IngressFailed => "ALERT_CONDITION_INGRESS_FAILED",
             Self::NetworkPathBroken => "ALERT_CONDITION_NETWORK_PATH_BROKEN",
+            Self::RouteFailing => "ALERT_CONDITION_ROUTE_FAILING",
+            Self::ServiceDown => "ALERT_CONDITION_SERVICE_DOWN",
+            Self::DiskFull => "ALERT_CONDITION_DISK_FULL",
+            Self::BackupOverdue => "ALERT_CONDITION_BACKUP_OVERDUE",
+            Self::VolumeOperationSlow => "ALERT_CONDITION_VOLUME_OPERATION_SLOW",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -758,6 +773,11 @@ impl AlertCondition {
             "ALERT_CONDITION_LOG_SHIPPING_FAILED" => Some(Self::LogShippingFailed),
             "ALERT_CONDITION_INGRESS_FAILED" => Some(Self::IngressFailed),
             "ALERT_CONDITION_NETWORK_PATH_BROKEN" => Some(Self::NetworkPathBroken),
+            "ALERT_CONDITION_ROUTE_FAILING" => Some(Self::RouteFailing),
+            "ALERT_CONDITION_SERVICE_DOWN" => Some(Self::ServiceDown),
+            "ALERT_CONDITION_DISK_FULL" => Some(Self::DiskFull),
+            "ALERT_CONDITION_BACKUP_OVERDUE" => Some(Self::BackupOverdue),
+            "ALERT_CONDITION_VOLUME_OPERATION_SLOW" => Some(Self::VolumeOperationSlow),
             _ => None,
         }
     }
@@ -3971,6 +3991,15 @@ pub struct TaskStatus {
     /// Human-readable warning about untrusted symlinks in the task's mount sources.
     #[prost(string, tag = "14")]
     pub mount_warning: ::prost::alloc::string::String,
+    /// The command of the health check, which may come from the image. Set while the check fails.
+    #[prost(string, tag = "16")]
+    pub health_command: ::prost::alloc::string::String,
+    /// The ports that the service's HTTP routes use. Reported shortly after the task starts running.
+    #[prost(message, repeated, tag = "17")]
+    pub routed_ports: ::prost::alloc::vec::Vec<RoutedPort>,
+    /// For how many seconds a terminated task was running.
+    #[prost(uint32, tag = "18")]
+    pub run_seconds: u32,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -3980,6 +4009,32 @@ impl ::prost::Name for TaskStatus {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.TaskStatus".into()
+    }
+}
+/// The state of a container port that an HTTP route uses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoutedPort {
+    /// The container port.
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    /// Whether the port accepts connections from outside the container.
+    #[prost(bool, tag = "2")]
+    pub open: bool,
+    /// Whether the port is closed because the task listens on it only at a loopback address.
+    #[prost(bool, tag = "3")]
+    pub loopback_only: bool,
+    /// If the port is closed, some of the TCP ports that are open.
+    #[prost(uint32, repeated, tag = "4")]
+    pub other_ports: ::prost::alloc::vec::Vec<u32>,
+}
+impl ::prost::Name for RoutedPort {
+    const NAME: &'static str = "RoutedPort";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RoutedPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RoutedPort".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8812,7 +8867,7 @@ impl ::prost::Name for NodeStatus {
     }
 }
 /// Problems that a node reports about itself. Each field is empty unless the problem exists.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeWarnings {
     /// Describes the nearly full filesystem of the data directory.
     #[prost(string, tag = "1")]
@@ -8829,6 +8884,9 @@ pub struct NodeWarnings {
     /// The UDP port that carries the overlay network. Only set with `unreachable_node_ids`.
     #[prost(uint32, tag = "5")]
     pub overlay_port: u32,
+    /// The routes whose requests fail at this node's ingress proxy.
+    #[prost(message, repeated, tag = "6")]
+    pub failing_routes: ::prost::alloc::vec::Vec<FailingRoute>,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -8838,6 +8896,32 @@ impl ::prost::Name for NodeWarnings {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NodeWarnings".into()
+    }
+}
+/// A route whose requests fail at one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailingRoute {
+    /// The route's host.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// The route's path prefix.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// How the requests fail.
+    #[prost(enumeration = "RouteFailure", tag = "3")]
+    pub failure: i32,
+    /// Whether a request failed in about the last minute. If not, none has succeeded since then.
+    #[prost(bool, tag = "4")]
+    pub recent: bool,
+}
+impl ::prost::Name for FailingRoute {
+    const NAME: &'static str = "FailingRoute";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FailingRoute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FailingRoute".into()
     }
 }
 /// A problem, reported by a node's agent, that keeps new tasks off the node.
@@ -9047,6 +9131,58 @@ impl NodeRole {
         match value {
             "NODE_ROLE_WORKER" => Some(Self::Worker),
             "NODE_ROLE_MANAGER" => Some(Self::Manager),
+            _ => None,
+        }
+    }
+}
+/// The way in which a route's requests fail. Lower values are the more specific causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteFailure {
+    Unspecified = 0,
+    /// No task listens on the route's port.
+    ConnectionRefused = 1,
+    /// The route's port expects TLS, but the ingress sends plain HTTP.
+    TlsBackend = 2,
+    /// The ingress cannot connect to any task.
+    Unreachable = 3,
+    /// The tasks close connections without a valid HTTP response.
+    InvalidResponse = 4,
+    /// The tasks do not respond in time.
+    Timeout = 5,
+    /// The tasks respond with 5xx statuses.
+    ServerErrors = 6,
+    /// The tasks respond with 5xx statuses, but only to methods such as POST, PUT and DELETE.
+    WriteErrors = 7,
+}
+impl RouteFailure {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROUTE_FAILURE_UNSPECIFIED",
+            Self::ConnectionRefused => "ROUTE_FAILURE_CONNECTION_REFUSED",
+            Self::TlsBackend => "ROUTE_FAILURE_TLS_BACKEND",
+            Self::Unreachable => "ROUTE_FAILURE_UNREACHABLE",
+            Self::InvalidResponse => "ROUTE_FAILURE_INVALID_RESPONSE",
+            Self::Timeout => "ROUTE_FAILURE_TIMEOUT",
+            Self::ServerErrors => "ROUTE_FAILURE_SERVER_ERRORS",
+            Self::WriteErrors => "ROUTE_FAILURE_WRITE_ERRORS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_FAILURE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROUTE_FAILURE_CONNECTION_REFUSED" => Some(Self::ConnectionRefused),
+            "ROUTE_FAILURE_TLS_BACKEND" => Some(Self::TlsBackend),
+            "ROUTE_FAILURE_UNREACHABLE" => Some(Self::Unreachable),
+            "ROUTE_FAILURE_INVALID_RESPONSE" => Some(Self::InvalidResponse),
+            "ROUTE_FAILURE_TIMEOUT" => Some(Self::Timeout),
+            "ROUTE_FAILURE_SERVER_ERRORS" => Some(Self::ServerErrors),
+            "ROUTE_FAILURE_WRITE_ERRORS" => Some(Self::WriteErrors),
             _ => None,
         }
     }
@@ -21365,6 +21501,18 @@ pub struct RouteStatus {
     /// The host's certificate. Unset if the route has no TLS or the leader has not processed it yet.
     #[prost(message, optional, tag = "6")]
     pub certificate: ::core::option::Option<CertificateStatus>,
+    /// How requests to the healthy tasks fail. Unspecified if they are not known to fail.
+    #[prost(enumeration = "RouteFailure", tag = "7")]
+    pub failure: i32,
+    /// Describes `failure`.
+    #[prost(string, tag = "8")]
+    pub error: ::prost::alloc::string::String,
+    /// What to do about `failure`. Commands are in backticks.
+    #[prost(string, tag = "9")]
+    pub next_step: ::prost::alloc::string::String,
+    /// Whether the nodes have yet to report if the tasks listen on the route's port.
+    #[prost(bool, tag = "10")]
+    pub port_check_pending: bool,
 }
 impl ::prost::Name for RouteStatus {
     const NAME: &'static str = "RouteStatus";
