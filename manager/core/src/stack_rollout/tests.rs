@@ -157,7 +157,7 @@ impl Site {
         self.settle()
     }
 
-    /// Runs until nothing has changed for three seconds.
+    /// Runs until nothing has changed for longer than a migration takes.
     fn settle(&mut self) -> StackRolloutState {
         let mut idle = 0;
         for _ in 0..200 {
@@ -172,7 +172,7 @@ impl Site {
             events += self.cluster.apply(reports).len();
             assert!(self.serving().len() >= self.min_serving, "after {:?}", self.started);
             idle = if events == 0 { idle + 1 } else { 0 };
-            if idle == 3 {
+            if idle == 7 {
                 return self.rollout().state();
             }
         }
