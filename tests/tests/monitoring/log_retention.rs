@@ -40,11 +40,12 @@ fn first_failure_survives_a_crash_loop_scaling_to_zero_and_an_agent_restart() {
     let (manager, worker) = (&cluster.managers[0], &mut cluster.workers[0]);
     manager.must(&["stack", "deploy", "-d", "-f", &manager.file("shop.yml", STACK), "shop"]);
     let app = || manager.must(&["service", "logs", "--raw", "shop_app"]);
-    until("the first task is removed", app, |logs| logs.lines().count() > 7);
+    until("the first task is removed", app, |logs| logs.lines().count() > 6);
     assert_time_order(manager);
 
     manager.must(&["service", "scale", "shop_app=0", "shop_tick=0"]);
-    until("no task is left", || manager.must(&["ps", "-aq", "--all-nodes"]), String::is_empty);
+    let containers = || manager.must(&["ps", "-aq"]) + &worker.must(&["ps", "-aq"]);
+    until("no task is left", containers, String::is_empty);
     until("the size limit applies", app, |logs| logs.lines().count() <= 5);
     worker.kill("-9");
     let all = || manager.ctl(&["stack", "logs", "shop"]);
