@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
+use shoal_core::node::has_log_owner;
 use shoal_core::store::Store;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{DiscardLogs, LogEntry, LogSubscription, ManagerMessage, PublishLogsRequest};
@@ -43,9 +44,9 @@ fn verify_origin(store: &Store, node: NodeId, mut entry: LogEntry) -> Option<Log
         }
         Some(_) => None,
         None => {
-            let service = store.service_by_name(&entry.service_name)?.id;
-            let has_run = store.node(node)?.status.log_service_ids.contains(&service.to_string())
-                || store.node_tasks(node).any(|task| task.service == service);
+            let logged = &store.node(node)?.status.logged_services;
+            let has_run = logged.iter().any(|service| service.name == entry.service_name)
+                || store.node_tasks(node).any(|task| *task.service_name == *entry.service_name);
             has_run.then_some(entry)
         }
     }
@@ -193,10 +194,15 @@ impl LogBroker {
         self.connections.send_replace(());
     }
 
-    /// Makes `node` delete the logs of those `services` that no longer exist.
+    /// Makes `node` delete the logs of those `services` that can no longer be requested.
     pub(crate) fn discard_removed(&self, store: &Store, node: NodeId, services: &[ServiceId]) {
         let removed = services.iter().filter(|id| store.service(**id).is_none());
-        let service_ids: Vec<_> = removed.map(ToString::to_string).collect();
+        let mut service_ids: Vec<_> = removed.map(ToString::to_string).collect();
+        let Some(logged) = store.node(node).map(|node| &node.status.logged_services) else {
+            return;
+        };
+        service_ids
+            .retain(|id| !logged.iter().any(|one| one.id == *id && has_log_owner(store, one)));
         if !service_ids.is_empty()
             && let Some(session) = self.state().sessions.get(&node)
         {

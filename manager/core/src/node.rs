@@ -1,6 +1,7 @@
 //! Operator actions on nodes. Each is validated and then committed as one atomic change.
 
 mod description;
+mod logs;
 mod overlay_address;
 mod reclaim;
 mod status;
@@ -20,6 +21,7 @@ use crate::upgrade::{self, VersionError};
 use crate::volume::unrecorded;
 
 pub use description::{ObservedError, check_description, check_name};
+pub use logs::has_log_owner;
 pub use overlay_address::allocate_overlay_addresses;
 pub use reclaim::{ReclaimError, reclaim};
 pub use status::{

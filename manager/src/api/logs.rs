@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime};
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Event, Object, Store, Task};
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{LogEntry, LogOptions, LogSubscription, LogsRequest, TaskState};
+use shoal_proto::v1::{
+    LogEntry, LogOptions, LogSubscription, LoggedService, LogsRequest, TaskState,
+};
 use shoal_proto::{Feature, NodeId, ServiceId, StackId, TaskId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
@@ -57,12 +59,12 @@ impl Selection {
         }
     }
 
-    /// Returns the IDs of the services whose removed tasks are selected.
-    fn service_ids(&self, store: &Store) -> BTreeSet<String> {
+    /// Returns whether the removed tasks of `service` are selected.
+    fn covers(&self, service: &LoggedService) -> bool {
         match self {
-            Self::Stack(id) => store.stack_services(*id).map(|one| one.id.to_string()).collect(),
-            Self::Service(id) => BTreeSet::from([id.to_string()]),
-            Self::Task(_) => BTreeSet::new(),
+            Self::Stack(id) => service.stack_id.parse::<StackId>().ok() == Some(*id),
+            Self::Service(id) => service.id.parse::<ServiceId>().ok() == Some(*id),
+            Self::Task(_) => false,
         }
     }
 
@@ -208,12 +210,11 @@ struct RemovedTasks {
 
 impl LogReader {
     fn new(store: &Store, selection: &Selection, options: LogOptions) -> Self {
-        let services = selection.service_ids(store);
-        let has_history = !services.is_empty() && options.tail != Some(0);
+        let has_history = options.tail != Some(0);
         let removed = store.nodes().filter(|_| has_history).filter_map(|node| {
-            let own = node.status.log_service_ids.iter().filter(|id| services.contains(*id));
+            let own = node.status.logged_services.iter().filter(|one| selection.covers(one));
             let removed = RemovedTasks {
-                service_ids: own.cloned().collect(),
+                service_ids: own.map(|service| service.id.clone()).collect(),
                 excluded: BTreeSet::new(),
                 cursor: LogCursor::new(LogOptions { follow: false, ..options }),
             };

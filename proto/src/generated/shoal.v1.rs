@@ -8852,9 +8852,9 @@ pub struct NodeStatus {
     /// their source. Empty if the agent is too old to report them.
     #[prost(string, repeated, tag = "11")]
     pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// IDs of the services whose current or removed tasks have logs on this node.
-    #[prost(string, repeated, tag = "16")]
-    pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The services whose current or removed tasks have logs on this node.
+    #[prost(message, repeated, tag = "17")]
+    pub logged_services: ::prost::alloc::vec::Vec<LoggedService>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -9049,6 +9049,28 @@ impl ::prost::Name for ClusterSpec {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ClusterSpec".into()
+    }
+}
+/// A service that has logs on a node. The service itself may have been removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoggedService {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Full service name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Empty if the service belongs to no stack.
+    #[prost(string, tag = "3")]
+    pub stack_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for LoggedService {
+    const NAME: &'static str = "LoggedService";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.LoggedService".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.LoggedService".into()
     }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -24847,7 +24869,7 @@ pub struct Inventory {
     /// See NodeStatus.
     #[prost(string, repeated, tag = "7")]
     pub host_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// See NodeStatus.
+    /// See NodeStatus.logged_services.
     #[prost(string, repeated, tag = "12")]
     pub log_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

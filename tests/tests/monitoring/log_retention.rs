@@ -57,6 +57,15 @@ fn first_failure_survives_a_crash_loop_scaling_to_zero_and_an_agent_restart() {
     assert_eq!(manager.must(&["service", "logs", "-n1", "shop_app"]), "shop_app.1 | stale lock\n");
     assert_time_order(manager);
 
+    // A rollback also removes the services that the failed deploy has added.
+    manager.must(&["service", "rm", "shop_app"]);
+    until(
+        "the service is gone",
+        || manager.must(&["service", "ls"]),
+        |list| !list.contains("_app"),
+    );
+    assert!(all().stdout.contains("shop_app.1 | ROOT CAUSE"));
+
     manager.must(&["stack", "rm", "shop"]);
     until("the logs are deleted", || log_count(manager) + log_count(worker), |count| *count == 0);
 }

@@ -1,7 +1,6 @@
 //! Node status transitions in the store. Only changes between ready and down are persisted;
 //! heartbeats are tracked in the leader's memory ([`crate::dispatch::liveness`]).
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
@@ -130,22 +129,12 @@ pub fn with_inventory(
     };
     new.status.host_addresses =
         addresses(false).chain(addresses(true)).map(|address| address.to_string()).collect();
-    new.status.log_service_ids = log_services(store, node, &inventory.log_service_ids);
+    new.status.logged_services = super::logs::accept(store, node, &inventory.log_service_ids);
     if let Some(report) = &inventory.encryption {
         new.status.encryption = crate::encryption::sanitize(store, node, report);
     }
     check_description(&new.description)?;
     Ok((new != *node).then_some(new))
-}
-
-/// Returns the `reported` services that the node has a task of, or had when it first reported them.
-/// A node could otherwise add lines to the log of any service.
-fn log_services(store: &Store, node: &Node, reported: &[String]) -> Vec<String> {
-    let reported: BTreeSet<&String> = reported.iter().collect();
-    let accepted = node.status.log_service_ids.iter().filter_map(|id| id.parse().ok());
-    let mut services: BTreeSet<_> = store.node_tasks(node.id).map(|task| task.service).collect();
-    services.extend(accepted.filter(|id| store.service(*id).is_some()));
-    services.iter().map(ToString::to_string).filter(|id| reported.contains(id)).collect()
 }
 
 /// Returns the node marked as ready again, after it was marked down despite having a session.
@@ -281,26 +270,6 @@ mod tests {
         let down = marked_down(&node(1), at(100));
         assert!(may_run_fenced_tasks(&cluster.store, &down, at(109)));
         assert!(!may_run_fenced_tasks(&cluster.store, &down, at(110)));
-    }
-
-    #[test]
-    fn node_can_claim_only_the_logs_of_services_that_it_has_run() {
-        use shoal_proto::v1::TaskState;
-
-        use crate::testing::{Cluster, placed, service, task};
-
-        let (mut cluster, own, other) =
-            (Cluster::default(), service(1, "a", 1), service(2, "b", 1));
-        let reported = [own.id.to_string(), other.id.to_string()];
-        let mut worker = node(1);
-        cluster.put(worker.clone());
-        cluster.put(own.clone());
-        cluster.put(other);
-        let without_tasks = cluster.store.clone();
-        cluster.put(placed(task(1, &own, 1), 1, TaskState::Running));
-        worker.status.log_service_ids = log_services(&cluster.store, &worker, &reported);
-        assert_eq!(log_services(&without_tasks, &worker, &reported), reported[..1]);
-        assert!(log_services(&cluster.store, &worker, &[]).is_empty());
     }
 
     #[test]

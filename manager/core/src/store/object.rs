@@ -60,11 +60,11 @@ pub struct Node {
 impl Node {
     /// Returns whether `new` just lists the logs of other services, which concerns no control loop.
     pub(crate) fn differs_only_in_logs(&self, new: &Self) -> bool {
-        if self.status.log_service_ids == new.status.log_service_ids {
+        if self.status.logged_services == new.status.logged_services {
             return false;
         }
         let mut old = self.clone();
-        old.status.log_service_ids.clone_from(&new.status.log_service_ids);
+        old.status.logged_services.clone_from(&new.status.logged_services);
         old == *new
     }
 
