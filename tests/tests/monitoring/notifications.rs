@@ -65,7 +65,7 @@ fn mail_server_receives_an_alert_and_its_recovery() {
     agent.expect_exit(1, &words("notify add nobody smtp://127.0.0.1"));
 
     let silence = ctl("notify silence 1h --condition job_failed");
-    assert!(agent.ctl(&["status"]).stdout.contains("Silenced:  job_failed; ends in"));
+    assert!(agent.ctl(&["status"]).stdout.contains("Silenced:  job_failed until"));
     agent.expect_exit(1, &["stack", "deploy", "-f", &agent.file("app.yml", JOB), "app"]);
     until("the alert is silenced", || ctl("alerts app_job"), |list| list.contains("silenced"));
     ctl(&format!("notify unsilence {silence}"));

@@ -76,12 +76,12 @@ fn scope(silence: &Silence) -> String {
 }
 
 fn ends(silence: &Silence) -> String {
-    time::relative(&silence.ends_at.unwrap_or_default())
+    time::format_go(silence.ends_at.as_ref())
 }
 
 /// Describes a silence in one line.
 pub(crate) fn describe(silence: &Silence) -> String {
-    format!("{}; ends {} ({})", scope(silence), ends(silence), silence.id)
+    format!("{} until {} ({})", scope(silence), ends(silence), silence.id)
 }
 
 pub(super) fn row(silence: &Silence) -> Row {
