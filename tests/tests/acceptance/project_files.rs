@@ -35,7 +35,11 @@ fn remote_deploys_and_rollbacks_deliver_files_that_no_task_has_changed() {
         assert!(output.contains(message), "{output}");
     };
 
-    run("mkdir dir; echo one >app.conf; for f in a b c; do echo ${f}1 >dir/$f; done; $deploy");
+    run(
+        "echo one >app.conf; $deploy; mkdir dir; echo a1 >dir/a; $deploy; ctl stack rollback --monitor 0s t",
+    );
+    assert_eq!(contents(), "one\n");
+    run("for f in a b c; do echo ${f}1 >dir/$f; done; $deploy");
     run("ctl exec t_a.1 sh -c 'echo task >/dir/c'");
     run("echo two >app.conf; echo a2 >dir/a; mv dir/b dir/d; $deploy");
     assert_eq!(contents(), "two a2 task b1\n");
@@ -58,4 +62,29 @@ fn remote_deploys_and_rollbacks_deliver_files_that_no_task_has_changed() {
         "ctl stack rollback --monitor 0s t; $deploy --overwrite-file app.conf; rm -r dir; ctl stack plan --exit-code",
     );
     assert_eq!(contents(), "three a4 task b1\n", "{output}");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_api(1, 0);
+    let manager = &cluster.managers[0];
+    manager.import_busybox();
+    let laptop = laptop(&cluster, &manager.create_token("admin", &["--role", "admin"]));
+    let file =
+        laptop.file("t/app.yml", &PROJECT.replace("./dir:/dir", "./key:/key, ../outside:/outside"));
+    laptop.shell("echo one | tee outside t/key t/app.conf; chmod 600 t/key; chmod 644 t/app.conf");
+    manager.must(&["stack", "deploy", "--monitor", "0s", "-f", &file]);
+    let files =
+        laptop.shell("ctl stack export t copy >&2; cd copy; ctl stack plan --exit-code >&2; ls");
+    assert_eq!(files, "app.conf\napp.yml\nshoal-export.json\n");
+    let refused = laptop.shell("cd copy; echo two >app.conf; ! ctl stack deploy 2>&1");
+    assert!(refused.contains("cannot deliver the changes to app.conf"), "{refused}");
+    let output =
+        laptop.shell("ctl service update -d --env-add A=1 t_a; ctl stack export t later 2>&1");
+    assert!(output.contains("not in the export"), "{output}");
 }

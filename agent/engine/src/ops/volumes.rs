@@ -9,6 +9,7 @@ use shoal_proto::api::time::timestamp;
 use shoal_proto::spec::volume::without_secrets;
 use shoal_proto::v1;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
+use tokio::sync::Semaphore;
 
 use super::{OpError, directory_size};
 use crate::backup;
@@ -16,6 +17,9 @@ use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::volume::{Volume, VolumeError};
 use crate::{Caller, task};
+
+/// Limits the comparisons of project files that hold a thread, also after their callers have left.
+static COMPARISONS: Semaphore = Semaphore::const_new(2);
 
 /// Operations on this node's volumes.
 #[derive(Clone)]
@@ -89,7 +93,9 @@ impl VolumeOps {
         &self,
         request: v1::CompareVolumeFilesRequest,
     ) -> Result<v1::CompareVolumeFilesResponse, OpError> {
+        let permit = COMPARISONS.acquire().await;
         self.blocking(move |standalone| {
+            let _permit = permit;
             let actions = standalone.node().volumes.compare_files(&request)?.into_iter();
             Ok(v1::CompareVolumeFilesResponse {
                 actions: actions.map(|(path, action)| (path, action.into())).collect(),

@@ -24,6 +24,8 @@ use disk::Found;
 const RECORD_FILE: &str = "project-files.json";
 /// Maximum size in bytes of that file, which a volume move sends in one message.
 const MAX_RECORD_BYTES: usize = 3 << 20;
+/// Maximum number of bytes that one comparison hashes. No project path is larger.
+const MAX_HASHED_BYTES: u64 = 1 << 30;
 /// Maximum number of paths in a request's choices.
 const MAX_CHOICES: usize = 1000;
 
@@ -55,6 +57,11 @@ struct Record {
     choice: Option<Choice>,
     /// Whether a write began and may not have finished.
     interrupted: bool,
+    /// Whether the base was found in the volume instead of written. It may be a task's data that was
+    /// copied into the project, so only a deploy may replace it, and a rollback may not.
+    adopted: bool,
+    /// The version with which the latest deploy replaces an adopted base.
+    approved: Option<Choice>,
 }
 
 impl Record {
@@ -72,17 +79,42 @@ impl Record {
         }
         let found = examine()?;
         let matches = |version: &Option<Version>| match version {
-            Some(version) => found == Found::File(version.digest.clone()),
+            Some(version) => {
+                matches!(&found, Found::File { digest, .. } if *digest == version.digest)
+            }
             None => found == Found::Missing,
         };
         Ok(Some(match file {
             _ if matches(&wanted) && !self.changes_mode(file) => return Ok(None),
             Some(file) if file.content.is_none() => FileAction::TooLarge,
             _ if overwrite.is_some() => FileAction::Overwrite,
+            _ if self.is_protected(file)
+                || matches!(found, Found::File { has_journal: true, .. }) =>
+            {
+                FileAction::Conflict
+            }
             _ if !matches(&self.base) && !matches(&wanted) => FileAction::Conflict,
             Some(_) => FileAction::Write,
             None => FileAction::Delete,
         }))
+    }
+
+    fn is_protected(&self, file: Option<&VolumeFile>) -> bool {
+        self.adopted
+            && self.approved.as_ref().is_none_or(|one| one.version != file.map(Version::of))
+    }
+
+    /// Makes `file` the base, although it was not written.
+    fn adopt(&mut self, file: Option<&VolumeFile>) {
+        if self.base != file.map(Version::of) {
+            (self.adopted, self.approved) = (file.is_some() && !self.interrupted, None);
+        }
+        self.set_base(file);
+    }
+
+    fn set_written(&mut self, file: Option<&VolumeFile>) {
+        (self.adopted, self.approved) = (false, None);
+        self.set_base(file);
     }
 
     fn changes_mode(&self, file: Option<&VolumeFile>) -> bool {
@@ -92,7 +124,7 @@ impl Record {
             .is_some_and(|(base, file)| base.executable != Version::of(file).executable)
     }
 
-    fn set_delivered(&mut self, file: Option<&VolumeFile>) {
+    fn set_base(&mut self, file: Option<&VolumeFile>) {
         (self.base, self.interrupted) = (file.map(Version::of), false);
         // Permission to overwrite is used once. A declined version stays declined after a rollback.
         self.choice.take_if(|choice| choice.overwrite && choice.version == self.base);
@@ -141,25 +173,26 @@ impl<'a> Merge<'a> {
                 "more than {MAX_CHOICES} paths to keep or overwrite"
             )));
         }
-        let mut actions = BTreeMap::new();
+        let (mut actions, mut budget) = (BTreeMap::new(), MAX_HASHED_BYTES);
         for (path, file) in self.files()? {
             let name =
                 path.strip_prefix(&self.request.subpath).unwrap_or(&path).display().to_string();
             let record = self.records.entry(path.clone()).or_default();
-            let examine = || disk::examine(&self.root, &path);
+            let examine = || disk::examine(&self.root, &path, &mut budget);
             let chosen = choices.overwrites(&name);
             // A deploy that was rejected must not lend its permission to overwrite to a later deploy.
             record.choice.take_if(|old| old.overwrite && self.request.choices.is_some());
             let version = file.map(Version::of);
+            if self.request.choices.is_some() && record.adopted && record.base != version {
+                record.approved = Some(Choice { version: version.clone(), overwrite: false });
+            }
             if let Some(overwrite) = chosen.filter(|overwrite| *overwrite || record.base != version)
             {
                 record.choice = Some(Choice { version, overwrite });
             }
             match record.action(file, examine)? {
                 Some(action) => drop(actions.insert(name, action)),
-                None if record.base.is_none() && record.choice.is_none() => {
-                    record.set_delivered(file)
-                }
+                None if record.base.is_none() && record.choice.is_none() => record.adopt(file),
                 None => drop(record.choice.take_if(|choice| choice.overwrite)),
             }
         }
@@ -170,11 +203,13 @@ impl<'a> Merge<'a> {
     }
 
     fn deliver(mut self) -> io::Result<()> {
-        let mut changes = Vec::new();
+        let (mut changes, mut budget) = (Vec::new(), MAX_HASHED_BYTES);
         for (path, file) in self.files()? {
             let record = self.records.entry(path.clone()).or_default();
-            match record.action(file, || disk::examine(&self.root, &path))? {
-                None => record.set_delivered(file),
+            match record.action(file, || disk::examine(&self.root, &path, &mut budget))? {
+                None => record.adopt(file),
+                // From now on, the contents count as a task's change.
+                Some(FileAction::Conflict) if record.is_protected(file) => record.adopt(file),
                 Some(FileAction::Conflict | FileAction::TooLarge) => {}
                 Some(action) => {
                     // An overwrite is repeated anyway, because its choice is still recorded.
@@ -192,7 +227,7 @@ impl<'a> Merge<'a> {
                 Some(new) => disk::write(&self.root, &path, new, record.changes_mode(file)),
                 None => disk::delete(&self.root, &path),
             };
-            result.map(|()| record.set_delivered(file)).map_err(|error| {
+            result.map(|()| record.set_written(file)).map_err(|error| {
                 io::Error::other(format!("cannot deliver {}: {error}", path.display()))
             })
         });

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_compose::{Errors, ProjectPath, Stack};
-use shoal_proto::v1::{CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount};
+use shoal_proto::v1::{
+    CompareVolumeFilesRequest, FileAction, FileChoices, SourceMount, VolumeFiles,
+};
 use shoal_rpc::client::Client;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -59,8 +61,15 @@ impl Merges {
             .iter()
             .find(|old| old.volume == record.volume && old.subpath == record.subpath);
         record.digest = old.map(|old| old.digest.clone()).unwrap_or_default();
-        source.is_dir(&path.path).ok()?;
+        let volume = cluster
+            .records
+            .iter()
+            .find(|one| one.name == record.volume && super::remote::is_in_use(one));
+        let is_missing = source.is_dir(&path.path).is_err();
         let files = match cluster.delivers_files {
+            // A rollback to a volume that started empty removes the files that were delivered later.
+            true if is_missing && volume.is_none() => Ok(VolumeFiles::default()),
+            _ if is_missing => return None,
             true => volume_files::read(source, stack, &path.path),
             false => Err(std::io::Error::other("some nodes need an upgrade")),
         };
@@ -69,14 +78,7 @@ impl Merges {
                 .push(Event::PathUntracked { path: path.path.clone(), reason: error.to_string() })
         };
         let files = files.inspect_err(untracked).ok()?;
-        if files.files.is_empty() && record.digest.is_empty() {
-            return None;
-        }
         let previous = std::mem::replace(&mut record.digest, volume_files::digest(&files));
-        let volume = cluster
-            .records
-            .iter()
-            .find(|one| one.name == record.volume && super::remote::is_in_use(one));
         let data = files.encode_to_vec();
         self.volumes.push(Merge {
             path: path.clone(),
@@ -140,6 +142,12 @@ impl Merges {
         for (index, merge) in self.volumes.iter_mut().enumerate() {
             merge.request.choices = Some(within(&choices, &merge.path.path));
             let Some(node) = &merge.node else { continue };
+            if !merge.is_changed
+                && !merge.has_choices()
+                && merge.request.files == Some(VolumeFiles::default())
+            {
+                continue;
+            }
             let query = compare(client.for_node(node), merge.request.clone());
             queries.spawn(async move { (index, query.await) });
         }
@@ -182,9 +190,9 @@ impl Merges {
         Ok(())
     }
 
-    /// Passes the user's choices on to the nodes.
+    /// Tells the nodes which changes this deploy has checked, and the user's choices.
     pub(crate) async fn record_choices(&self, client: &Client) -> Result<(), DeployError> {
-        for merge in self.volumes.iter().filter(|merge| merge.has_choices()) {
+        for merge in self.volumes.iter().filter(|merge| merge.is_changed || merge.has_choices()) {
             let Some(node) = &merge.node else { continue };
             merge.record(client, node).await?;
         }

@@ -65,6 +65,22 @@ fn follows_project(mount: &SourceMount) -> bool {
     }
 }
 
+/// Returns whether a path on a node is outside the project or not world-readable. The stack's
+/// deployers can read the stored project, but need a grant for such a path.
+fn is_host_secret(
+    source: &impl ProjectSource,
+    stack: &Stack,
+    dir: &str,
+    mount: &SourceMount,
+) -> bool {
+    let is_public = || {
+        source
+            .read_tree(stack, &absolute(dir, &mount.path))
+            .is_ok_and(|tree| tree.entries.iter().all(|entry| entry.mode & 0o004 != 0))
+    };
+    !mount.host_path.is_empty() && (mount.path.starts_with('/') || !is_public())
+}
+
 /// Adds the files of the configs and of `stored.mounts` to `stored`.
 pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut StackSource) {
     let dir = stored.directory.clone();
@@ -75,8 +91,12 @@ pub(crate) fn store(source: &impl ProjectSource, stack: &Stack, stored: &mut Sta
     let of_builds = stack.builds.iter().flat_map(|build| &build.secret_files).map(|(_, path)| path);
     let secrets: Vec<&String> = secrets.iter().map(|file| &file.path).chain(of_builds).collect();
     let path_of = |mount: &SourceMount| absolute(&dir, &mount.path);
-    let mut omitted: Vec<String> =
-        stored.mounts.iter().filter(|one| !follows_project(one)).map(path_of).collect();
+    let mut omitted: Vec<String> = stored
+        .mounts
+        .iter()
+        .filter(|one| !follows_project(one) || is_host_secret(source, stack, &dir, one))
+        .map(path_of)
+        .collect();
     // Each directory precedes the paths inside it.
     let paths: BTreeSet<String> = stored
         .mounts

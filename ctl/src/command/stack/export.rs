@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::{
-    ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, StackSource,
+    ComposeProject, GetDeployStateRequest, GetStackRevisionRequest, ListStacksRequest, StackSource,
 };
 
 use super::exported::{MANIFEST, Manifest};
@@ -102,6 +102,16 @@ impl Export {
         }
         for (path, reason) in omitted {
             output::line(format!("Omitted {}: {reason}", manifest.place(path)))?;
+        }
+        for summary in client.list(ListStacksRequest::default()).await? {
+            if summary.stack.and_then(|one| one.spec).is_some_and(|spec| spec.name == *stack) {
+                for drift in summary.drift {
+                    output::note(format!(
+                        "warning: not in the export, so its deploy would undo: {}",
+                        drift.description
+                    ));
+                }
+            }
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -13,15 +13,18 @@ use shoal_files::platform::fd_path;
 use shoal_files::{MAX_PATH, SafeDir, split};
 use shoal_proto::v1::VolumeFile;
 
-/// Size in bytes above which a file cannot have come from a project.
-const MAX_FILE_BYTES: u64 = 1 << 30;
+/// Name suffixes of SQLite's journals. They hold writes that the database file does not show yet.
+const JOURNAL_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
 /// What a volume has at a path.
 #[derive(PartialEq)]
 pub(super) enum Found {
     Missing,
-    /// A regular file with this digest.
-    File(String),
+    /// A regular file.
+    File {
+        digest: String,
+        has_journal: bool,
+    },
     Other,
 }
 
@@ -35,10 +38,19 @@ pub(super) fn join(subpath: &str, name: &str) -> io::Result<PathBuf> {
     }
 }
 
-pub(super) fn examine(root: &SafeDir, path: &Path) -> io::Result<Found> {
+/// Returns the journals that exist for the file at `path`.
+fn journals(root: &SafeDir, path: &Path) -> io::Result<Vec<PathBuf>> {
+    let dir = root.open_dir_nofollow(split(path).0)?;
+    let all =
+        JOURNAL_SUFFIXES.iter().map(|suffix| PathBuf::from(format!("{}{suffix}", path.display())));
+    Ok(all.filter(|journal| dir.lstat(split(journal).1).is_ok()).collect())
+}
+
+/// Examines a file, and deducts the hashed bytes from `budget`. A larger file is [`Found::Other`].
+pub(super) fn examine(root: &SafeDir, path: &Path, budget: &mut u64) -> io::Result<Found> {
     let (parent, name) = split(path);
     let file = match root.open_dir_nofollow(parent).and_then(|dir| dir.open_file_checked(name)) {
-        Ok(Some(file)) if file.metadata()?.len() <= MAX_FILE_BYTES => file,
+        Ok(Some(file)) if file.metadata()?.len() <= *budget => file,
         Ok(_) => return Ok(Found::Other),
         Err(error) => {
             return match Errno::from_io_error(&error) {
@@ -48,12 +60,13 @@ pub(super) fn examine(root: &SafeDir, path: &Path) -> io::Result<Found> {
             };
         }
     };
-    let (mut file, mut hasher, mut buffer) =
-        (file.take(MAX_FILE_BYTES), Sha256::new(), vec![0; 64 << 10]);
+    let (mut file, mut hasher, mut buffer) = (file.take(*budget), Sha256::new(), vec![0; 64 << 10]);
     while let count @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..count]);
     }
-    Ok(Found::File(hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()))
+    *budget = file.limit();
+    let digest = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    Ok(Found::File { digest, has_journal: !journals(root, path)?.is_empty() })
 }
 
 /// Writes a file. An existing file keeps its inode, which running containers may have mounted, its
@@ -66,6 +79,7 @@ pub(super) fn write(
 ) -> io::Result<()> {
     let (parent, name) = split(path);
     let dir = create_dirs(root, parent)?;
+    journals(root, path)?.iter().try_for_each(|journal| delete(root, journal))?;
     // A program that is running cannot be opened for writing, and is replaced.
     let old = dir.open_file_checked(name).ok().flatten();
     let old = old.and_then(|old| File::options().write(true).open(fd_path(&old).ok()?).ok());

@@ -103,3 +103,43 @@ fn delivery_cannot_leave_the_volume() {
     }
     assert_eq!([volume.read("a"), volume.read("../host")], ["2", "host"]);
 }
+
+#[test]
+fn rollback_keeps_task_data_that_was_copied_into_the_project() {
+    let (seed, copied) = ([("db", "seed")], [("db", "task"), ("upload", "task")]);
+    let volume = Volume::with(&seed);
+    for (name, text) in copied {
+        fs::write(volume.path(name), text).unwrap();
+    }
+    volume.deliver(&copied).unwrap();
+    volume.deliver(&seed).unwrap();
+    assert!(volume.choose(&seed, &[], &[]).is_empty(), "the next deploy must keep it too");
+    assert_eq!([volume.read("db"), volume.read("upload")], ["task"; 2]);
+
+    volume.deliver(&copied).unwrap();
+    let edited = [("db", "edit"), ("upload", "task")];
+    assert_eq!(volume.choose(&edited, &[], &[]), [FileAction::Write]);
+    for (files, text) in [(copied, "task"), (edited, "edit"), (copied, "task")] {
+        volume.deliver(&files).unwrap();
+        assert_eq!(volume.read("db"), text);
+    }
+}
+
+#[test]
+fn database_with_a_journal_counts_as_changed() {
+    let (volume, new) = (Volume::with(&[("db", "1")]), [("db", "2")]);
+    fs::write(volume.path("db-wal"), "commits").unwrap();
+    assert_eq!(volume.choose(&new, &[], &[]), [FileAction::Conflict]);
+    volume.choose(&new, &[], &["db"]);
+    volume.deliver(&new).unwrap();
+    assert_eq!([volume.read("db"), volume.read("db-wal")], ["2", ""]);
+}
+
+#[test]
+fn files_share_one_hash_budget() {
+    let volume = Volume::with(&[("a", "123")]);
+    let (root, mut budget) = (SafeDir::from_path(&volume.path("")).unwrap(), 5);
+    let is_skipped = [(); 2]
+        .map(|()| disk::examine(&root, Path::new("a"), &mut budget).unwrap() == Found::Other);
+    assert_eq!(is_skipped, [false, true]);
+}
