@@ -195,8 +195,8 @@ fn undo_message(stack: &str, rollout: &StackRollout) -> String {
             format!("the deploy failed, and so did the rollback of {stack} to revision {revision}")
         }
         (_, 0) => format!(
-            "nothing to roll back: stack {stack} is new, or this deploy did not change it; to undo \
-             an earlier deploy, run \"ctl stack rollback {stack}\""
+            "nothing to roll back: stack {stack} has no earlier revision that worked, or this deploy \
+             did not change it; to undo an earlier deploy, run \"ctl stack rollback {stack}\""
         ),
         _ => format!("the deploy was not rolled back, because {stack} was stopped or removed"),
     }

@@ -34,7 +34,7 @@ use std::time::SystemTime;
 
 use shoal_proto::v1::{NodeState, ServiceCounts, TaskState};
 
-pub(crate) use dependency::one_shots;
+pub(crate) use dependency::{one_shots, pending_one_shots};
 pub use leader_state::LeaderState;
 pub(crate) use placed::reconcile_placed;
 pub use rebalance::{rebalance, single_node_notes};

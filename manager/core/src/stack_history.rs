@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use shoal_proto::v1::{
-    Author, ComposeProject, ObjectDiff, StackRolloutState, StackSource, StackSpec,
+    Author, ComposeProject, ObjectDiff, StackRolloutState, StackSource, StackSpec, UpdateState,
 };
 
 pub use plan::{PlanOptions, plan};
@@ -33,6 +33,8 @@ pub const MAX_REVISIONS: usize = 10;
 pub const MAX_SOURCE_BYTES: usize = 1 << 20;
 /// The origin of a revision that was rolled back because its rollout failed.
 const FAILED_ORIGIN: &str = "failed deploy";
+/// The origin of a revision that was replaced before its services could run.
+const INCOMPLETE_ORIGIN: &str = "did not complete";
 
 /// The circumstances of a change to a stack.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +68,9 @@ pub fn record(
     let is_changed = !diff::is_empty(&before, &after);
     let mut number = old.map_or(0, |old| old.revision);
     let mut added = Vec::new();
+    let is_incomplete = old.is_some_and(|old| is_incomplete(store, old));
+    let verdict =
+        cause.after_failure.then_some(FAILED_ORIGIN).or(is_incomplete.then_some(INCOMPLETE_ORIGIN));
     // Without this revision, undoing the deploy would also undo earlier updates of single services.
     if let Some(old) = old.filter(|_| is_changed && !before.services.is_empty())
         && last.is_none_or(|last| {
@@ -74,13 +79,17 @@ pub fn record(
         })
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let origin = if cause.after_failure { FAILED_ORIGIN } else { "changed between deploys" };
+        let origin = verdict.unwrap_or("changed between deploys");
         let cause = Cause { origin, author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
         added.push(revision(old, number, recorded, &before, cause));
     }
-    let undo = (is_changed && !before.services.is_empty()).then_some(number);
+    let undo = match is_incomplete {
+        true => completed(store, stack).nth(1).map(|one| one.id.number),
+        false => Some(number),
+    };
+    let undo = undo.filter(|_| is_changed && !before.services.is_empty());
     let equal = last.filter(|last| {
         !is_changed
             && last.id.number == number
@@ -94,15 +103,15 @@ pub fn record(
         }
         Some(_) => {}
         None => {
-            if let Some(last) = last.filter(|_| cause.after_failure) {
-                let origin = FAILED_ORIGIN.to_owned();
+            if let Some((last, origin)) = last.zip(verdict.map(str::to_owned)) {
                 changes.update(context, StackRevision { origin, ..(**last).clone() });
             }
             number += 1;
             added.push(revision(stack, number, &before, &after, cause));
         }
     }
-    for expired in store.stack_revisions(stack.id).rev().skip(MAX_REVISIONS - added.len()) {
+    let oldest = store.stack_revisions(stack.id).rev().skip(MAX_REVISIONS - added.len());
+    for expired in oldest.filter(|one| Some(one.id.number) != undo) {
         changes.delete(&Object::StackRevision(Arc::clone(expired)));
     }
     added.into_iter().for_each(|revision| changes.create(context, revision));
@@ -110,6 +119,25 @@ pub fn record(
         stack.revision = number;
     }
     Ok(undo)
+}
+
+/// Returns whether the latest revision is stuck behind a migration, or in an update of its own. A
+/// rollback to it would start code that has never worked.
+fn is_incomplete(store: &Store, stack: &Stack) -> bool {
+    use StackRolloutState::{Failed, InProgress};
+    let Some(last) = store.stack_revisions(stack.id).next_back() else { return false };
+    stack.rollout.as_ref().is_some_and(|rollout| matches!(rollout.state(), Failed | InProgress))
+        && store.stack_services(stack.id).filter(|service| !service.removing).any(|service| {
+            let update = &service.update;
+            matches!(update.state(), UpdateState::Paused | UpdateState::RollbackPaused)
+                && update.started_version >= last.meta.created_version
+                || crate::orchestrator::pending_one_shots(store, service).next().is_some()
+        })
+}
+
+/// Returns the revisions, newest first, except those that are marked as incomplete.
+fn completed<'a>(store: &'a Store, stack: &Stack) -> impl Iterator<Item = &'a Arc<StackRevision>> {
+    store.stack_revisions(stack.id).rev().filter(|one| one.origin != INCOMPLETE_ORIGIN)
 }
 
 /// Returns the revision that a rollback restores by default. It skips failed deploys, and the
@@ -121,7 +149,7 @@ pub fn previous_revision(store: &Store, stack: &Stack) -> Option<u64> {
     {
         return Some(last.restored_revision);
     }
-    let newest_first = || store.stack_revisions(stack.id).rev();
+    let newest_first = || completed(store, stack);
     let mut pairs = newest_first().skip(1).zip(newest_first());
     let found =
         pairs.find(|(old, next)| old.origin != FAILED_ORIGIN && next.origin != FAILED_ORIGIN);

@@ -62,7 +62,7 @@ pub fn begin(
     // A repeated request, as after a failover, joins the rollout and does not cancel its rollback.
     if let Some(last) = stack.rollout.take()
         && last.state() == StackRolloutState::InProgress
-        && rollout.previous_revision == 0
+        && (!rollout.changed || rollout.revision == last.revision)
     {
         (rollout.number, rollout.previous_revision) = (last.number, last.previous_revision);
         rollout.changed |= last.changed;

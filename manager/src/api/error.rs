@@ -83,6 +83,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::NotReserved { .. }
         | DeployError::Revision { .. } => Status::not_found(message),
         DeployError::Removing { .. }
+        | DeployError::AwaitedOneShot { .. }
         | DeployError::ServiceRemoving { .. }
         | DeployError::Route { .. }
         | DeployError::IngressPort { .. }

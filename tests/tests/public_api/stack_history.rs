@@ -64,6 +64,10 @@ fn stack_is_planned_recorded_and_rolled_back() {
     let failed = run(1, "deploy --rollback-on-failure", &second.replace("sleep 1000", "/missing"));
     assert_has(&failed.stderr, &["was rolled back to revision 3"]);
     assert_has(&agent.must(&["stack", "history", "shop"]), &["failed deploy"]);
+    let status = || agent.ctl(&["status"]).stdout;
+    shoal_tests::until("the stack has an alert", status, |text| {
+        text.contains("shop failed to deploy")
+    });
     let next = agent.must(&["stack", "rollback", "--dry-run", "shop"]);
     assert!(next.contains("1 -> 2") && !next.contains("/missing"), "{next}");
     assert_eq!(key(), "old-value");

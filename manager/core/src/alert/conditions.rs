@@ -3,6 +3,7 @@
 //! A changed summary costs a Raft write, so summaries contain no counters or times.
 
 mod service;
+mod stack;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,7 @@ pub(super) fn scan(
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.service(service, &routes, interruptions);
     }
+    store.stacks().for_each(|stack| scan.stack(stack));
     store.volumes().for_each(|volume| scan.volume(volume));
     store.certificates().for_each(|certificate| scan.certificate(certificate));
     let mut problems = std::mem::take(&mut scan.problems);

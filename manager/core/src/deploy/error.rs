@@ -16,6 +16,17 @@ pub enum DeployError {
     /// The spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
+    /// Rolling back a one-shot would release services that wait for its newer version.
+    #[error(
+        "cannot roll back only {service}: the new version of {dependent} waits for it, and would \
+         start without it; use \"ctl stack rollback\""
+    )]
+    AwaitedOneShot {
+        /// The one-shot service.
+        service: String,
+        /// The service that waits for it.
+        dependent: String,
+    },
     /// Secrets have changed both in the cluster and in the project.
     #[error(
         "secret {} was rotated by hand, and the project has yet another value; pass --keep-secrets \

@@ -135,6 +135,16 @@ pub fn roll_back_service(
     if service.removing {
         return Err(DeployError::ServiceRemoving { service: name });
     }
+    let mut others = service.stack.into_iter().flat_map(|stack| store.stack_services(stack));
+    if let Some(waiting) = others.find(|other| {
+        !other.is_updated()
+            && crate::orchestrator::pending_one_shots(store, other).any(|one| one == name)
+    }) {
+        return Err(DeployError::AwaitedOneShot {
+            service: name,
+            dependent: waiting.spec.name.clone(),
+        });
+    }
     let revision = match number {
         0 => {
             revision::previous(store, service).ok_or(DeployError::OnlyRevision { service: name })?

@@ -35,6 +35,19 @@ pub(super) fn is_one_shot(store: &Store, service: &Service) -> bool {
     stack.is_some_and(|stack| one_shots(&stack.spec).any(|name| name == service.spec.name))
 }
 
+/// Returns the full names of the one-shot dependencies of `service` that have not completed.
+pub(crate) fn pending_one_shots<'a>(
+    store: &Store,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a str> {
+    let awaited = service
+        .spec
+        .depends_on
+        .iter()
+        .filter(|one| one.condition() == DependencyCondition::Completed);
+    awaited.filter(move |one| !is_met(store, one)).map(|one| &*one.service)
+}
+
 /// Returns the full names of the services, such as migrations, whose completion others wait for.
 pub(crate) fn one_shots(stack: &StackSpec) -> impl Iterator<Item = &str> {
     let all = stack.services.iter().flat_map(|one| &one.spec).flat_map(|spec| &spec.depends_on);

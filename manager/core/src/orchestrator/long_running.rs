@@ -464,13 +464,16 @@ impl SlotPass<'_> {
     fn unmet(&self, own: Option<&Task>, spec_version: u64) -> Option<&str> {
         let reason = self.pass.unmet?;
         let others = self.tasks.iter().filter(|other| own.is_none_or(|own| own.id != other.id));
-        let mut ran = others
-            .filter(|other| other.had_container() && !self.pass.service.has_retired(other))
-            .map(|other| other.spec_version);
         let service = self.pass.service;
+        let mut ran = others.filter(|other| other.had_container() && !service.has_retired(other));
         let is_restart = match spec_version == service.spec_version && !service.is_updated() {
-            true => ran.next_back() == Some(spec_version),
-            false => ran.any(|version| version == spec_version),
+            // The task must still have been in use when the update began.
+            true => ran.next_back().is_some_and(|last| {
+                last.spec_version == spec_version
+                    && (service.is_current(last)
+                        || last.meta.version >= service.update.started_version)
+            }),
+            false => ran.any(|other| other.spec_version == spec_version),
         };
         (!is_restart).then_some(reason)
     }

@@ -264,6 +264,12 @@ impl<'a> View<'a> {
             {
                 return RolloutOutcome::Failed(vec![describe("was rolled back")]);
             }
+            // Resuming or rolling back only a migration does not help its dependents.
+            UpdateState::Paused | UpdateState::RollbackPaused
+                if self.must_complete && !is_superseded && !self.is_left_paused =>
+            {
+                return RolloutOutcome::Failed(vec![describe("failed")]);
+            }
             UpdateState::Paused if !is_superseded && !self.is_left_paused => {
                 return RolloutOutcome::Failed(vec![
                     describe("update is paused"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::{DependencyCondition, RunState, TaskState};
+use shoal_proto::v1::{RunState, TaskState};
 
 use super::diagnosis::is_finished_work;
 use super::{counts, dependency, stop};
@@ -73,10 +73,7 @@ pub(super) fn remaining<'a>(
 /// migration. Once stopped, the service would wait for it.
 pub(crate) fn incomplete_dependency<'a>(store: &Store, service: &'a Service) -> Option<&'a str> {
     remaining(store, service).find(|task| task.state() == TaskState::Running)?;
-    let incomplete = service.spec.depends_on.iter().find(|one| {
-        one.condition() == DependencyCondition::Completed && !dependency::is_met(store, one)
-    });
-    incomplete.map(|one| one.service.as_str())
+    dependency::pending_one_shots(store, service).next()
 }
 
 /// Takes the next step for the stopped services among `services`, which are those of one stack.

@@ -121,12 +121,12 @@ fn restored_spec(
         let is_kept = |name| options.keep_secrets || for_backups.contains(name);
         declared.keep_data = declared.own_secret().is_some_and(is_kept);
     }
-    // A restored secret also returns to the project value of its time.
+    // The project returns to the revision too, so a kept secret counts as rotated by hand.
     let mut supplied = current.project_secrets.clone();
-    for name in secrets_changed_by(store, &spec) {
-        supplied.remove(name);
-        supplied.extend(spec.project_secrets.get(name).map(|id| (name.to_owned(), id.clone())));
+    for declared in revision.snapshot.payloads.iter().rev() {
+        supplied.extend(declared.own_secret().map(|name| (name.to_owned(), declared.key.clone())));
     }
+    supplied.append(&mut spec.project_secrets);
     spec.project_secrets = supplied;
     (spec, notes)
 }

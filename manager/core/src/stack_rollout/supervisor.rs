@@ -169,7 +169,7 @@ fn conclude(
         }
         _ => {
             rollout.reasons = reasons;
-            rollout.reasons.extend(skip_jobs_hint(store, stack, &rollout, context));
+            rollout.reasons.extend(failed_job_hint(store, stack, &rollout, context));
             Failed
         }
     };
@@ -192,6 +192,12 @@ fn undo(
     let mut changes = Changes::default();
     let options = RollbackOptions { after_failure: true, ..RollbackOptions::default() };
     let summary = stack_history::roll_back(store, target, options, context, &mut changes)?;
+    // The stack raises one alert, instead of each restored service.
+    for name in summary.created.iter().chain(&summary.updated) {
+        if let Some(service) = changes.service_mut(name) {
+            service.update.after_failure = false;
+        }
+    }
     let cause = Cause {
         origin: &format!("{} {number}", crate::revision::ROLLBACK_ORIGIN),
         author: rollout.author.as_ref(),
@@ -223,22 +229,26 @@ fn undo(
     Ok(changes)
 }
 
-/// Names the command that completes a requested rollback in which a job has failed.
-fn skip_jobs_hint(
+/// Names the next step after a deploy or a requested rollback in which a job has failed.
+fn failed_job_hint(
     store: &Store,
     stack: &Stack,
     rollout: &StackRollout,
     context: &Context<'_>,
 ) -> Option<String> {
-    let revision = Some(rollout.restored_revision).filter(|number| *number != 0)?;
     let failed = targets(rollout).find(|target| {
         let is_job = store.service(target.service).is_some_and(|service| service.is_job());
         (is_job || one_shots(&stack.spec).any(|name| name == target.name))
             && matches!(rollout::evaluate(store, target, context.now).0, RolloutOutcome::Failed(_))
     })?;
-    Some(format!(
-        "to roll back without running {} again, run \"ctl stack rollback {} --to {revision} \
-         --skip-jobs\"",
-        failed.name, stack.spec.name
-    ))
+    let (job, name) = (failed.name, &stack.spec.name);
+    match (rollout.restored_revision, rollout.previous_revision) {
+        (0, 0) => None,
+        (0, _) => Some(format!(
+            "fix {job} and deploy again, or run \"ctl stack rollback {name} --skip-jobs\""
+        )),
+        _ => {
+            Some(format!("to roll back without running {job}, repeat the command with --skip-jobs"))
+        }
+    }
 }

@@ -232,7 +232,7 @@ fn rollback_with_a_failing_migration_keeps_the_site_and_can_skip_it() {
         let mut site = Site { broken: "migrate:1", ..Site::running(&[app(1), app(2)]) };
         assert_eq!(site.roll_back(RollbackOptions::default()), Failed);
         assert_eq!(site.serving(), ["web:2"; 2]);
-        assert!(site.rollout().reasons.concat().contains("rollback app --to 1 --skip-jobs"));
+        assert!(site.rollout().reasons.concat().contains("--skip-jobs"));
         // The web service's progress deadline passes.
         site.cluster.now += Duration::from_secs(3600);
         site.settle();
@@ -271,6 +271,31 @@ fn automatic_rollback_reruns_no_migration() {
             assert_eq!(site.deploy(&app(2)), Succeeded, "{broken}: {:?}", site.rollout());
             assert_eq!(site.started, ["db:2", "migrate:2", "web:2", "web:2"]);
         }
+    }
+}
+
+#[test]
+fn no_rollback_starts_code_whose_migration_has_failed() {
+    for is_automatic in [true, false] {
+        let mut site = Site { broken: "migrate:2", ..Site::running(&[app(1)]) };
+        assert_eq!(site.deploy(&app(2)), Failed);
+        let (refused, _) = site.cluster.propose(|store, context, changes| {
+            let migrate = store.service_by_name("app_migrate").unwrap();
+            deploy::roll_back_service(store, migrate, 0, SecretChoice::Keep, context, changes)
+        });
+        assert!(matches!(refused, Err(DeployError::AwaitedOneShot { .. })), "{refused:?}");
+
+        (site.broken, site.options.rollback_on_failure) = ("migrate:3", is_automatic);
+        if is_automatic {
+            assert_eq!(site.deploy(&app(3)), RolledBack);
+        } else {
+            assert_eq!(site.deploy(&app(3)), Failed);
+            assert_eq!(
+                site.roll_back(RollbackOptions { skip_jobs: true, ..Default::default() }),
+                Succeeded
+            );
+        }
+        assert_eq!((site.web().image(), site.serving()), ("web:1", vec!["web:1"; 2]));
     }
 }
 

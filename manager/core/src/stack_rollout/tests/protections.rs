@@ -98,6 +98,7 @@ fn rollback_keeps_or_restores_a_secret() {
         );
         let options = RollbackOptions { keep_secrets, ..RollbackOptions::default() };
         assert_eq!((site.roll_back(options), site.secret()), (Succeeded, value));
+        assert_eq!((site.deploy(&with_secret(1, "old")), site.secret()), (Succeeded, value));
         // A restored value is not a rotation by hand.
         assert_eq!((site.deploy(&with_secret(2, "new")), site.secret()), (Succeeded, "new"));
     }

@@ -14,6 +14,8 @@ function subjectPath(subject?: AlertSubject): string {
   switch (subject?.kind) {
     case "node":
       return paths.node(subject.name);
+    case "stack":
+      return paths.stack(subject.name);
     case "service":
       return paths.service(subject.name);
     case "volume":

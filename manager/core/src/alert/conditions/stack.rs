@@ -1,0 +1,32 @@
+//! The alert for a deploy that the leader has undone.
+
+use shoal_proto::v1::{AlertCondition, AlertSubject, StackRolloutState};
+
+use super::{Cause, Scan, subject};
+use crate::store::Stack;
+
+impl Scan<'_> {
+    pub(super) fn stack(&mut self, stack: &Stack) {
+        let Some(rollout) = stack.rollout.as_ref().filter(|_| !stack.removing) else { return };
+        let text = match rollout.state() {
+            StackRolloutState::RolledBack if self.is_recent(rollout.ended_at) => {
+                "failed to deploy and was rolled back"
+            }
+            StackRolloutState::RollbackFailed => "failed to deploy, and could not be rolled back",
+            _ if rollout.is_active() => return self.keep(AlertCondition::DeployFailed, stack.id),
+            _ => return,
+        };
+        let name = &stack.spec.name;
+        let subject = AlertSubject { stack: name.clone(), ..subject("stack", stack.id, name) };
+        let reasons = rollout.reasons.iter().take(1).chain(rollout.rollback_reasons.first());
+        let reasons = reasons.cloned().collect::<Vec<_>>().join("; ");
+        let step = format!("Find the cause with `ctl stack logs {name}`, then deploy a fix.");
+        self.report_failure(
+            AlertCondition::DeployFailed,
+            subject,
+            text,
+            &Cause::withheld(&reasons),
+            &step,
+        );
+    }
+}
