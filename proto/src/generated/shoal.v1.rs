@@ -28,7 +28,7 @@ impl ::prost::Name for Meta {
 /// The object that an alert concerns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlertSubject {
-    /// Object type: "node", "service", "volume" or "certificate".
+    /// Object type: "node", "stack", "service", "volume" or "certificate".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// ID of the object.
