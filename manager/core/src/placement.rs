@@ -6,7 +6,7 @@ mod constraint;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::{NodeState, PlacementStrategy, Platform, TaskSpec};
+use shoal_proto::v1::{NodeState, PlacementStrategy, Platform, PullPolicy, TaskSpec};
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
 
@@ -23,6 +23,8 @@ pub(crate) fn is_movable(spec: &TaskSpec) -> bool {
     placement.strategy() == PlacementStrategy::Spread
         && placement.affinities.iter().all(|affinity| affinity.preferred)
         && mounts.iter().all(|mount| !mount.is_node_local() && mount.node_id.is_empty())
+        // Other nodes may lack the image.
+        && spec.pull() != PullPolicy::Never
         // Co-located tasks cannot move independently.
         && spec.colocated_services().is_empty()
 }

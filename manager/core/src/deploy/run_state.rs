@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_proto::v1::{AwaitedService, RunState, SetRunStateResponse, TaskState, UpdateState};
+use shoal_proto::v1::{
+    AwaitedService, NodeAvailability, RunState, SetRunStateResponse, TaskState, UpdateState,
+};
 use shoal_proto::{Feature, ServiceId};
 
 use crate::clock_random::Context;
@@ -32,6 +34,11 @@ pub enum RunStateError {
          service ps {1}\", then deploy a fix or roll back"
     )]
     IncompleteDependency(String, String),
+    /// The service runs on the node, which would not take its tasks back.
+    #[error(
+        "cannot restart: service {0} runs on node {1}, which accepts no new tasks; see \"ctl node ls\""
+    )]
+    UnschedulableNode(String, String),
 }
 
 /// Records the changes that put `services` in `state`, together with the services that cannot be
@@ -56,15 +63,10 @@ pub fn set_run_state<'a>(
         if service.removing || stack.is_some_and(|stack| stack.removing) {
             return Err(RunStateError::Removing(name.clone()));
         }
-        if state == RunState::Restarting
-            && let Some(other) = incomplete_dependency(store, service)
-        {
-            return Err(RunStateError::IncompleteDependency(name.clone(), other.to_owned()));
+        if state == RunState::Restarting {
+            check_restart(store, service)?;
         }
         match state {
-            RunState::Restarting if runs_old_spec(store, service) => {
-                return Err(RunStateError::UnfinishedUpdate(name.clone()));
-            }
             RunState::Started if service.is_job() => {}
             RunState::Started => retry_now(store, service, context, changes),
             _ => response.warnings.extend(stop_warnings(store, service)),
@@ -109,6 +111,25 @@ fn affected<'a>(
         all.extend(needed.into_iter().filter(|(_, service)| service.is_stopped()));
     }
     all.into_values().collect()
+}
+
+/// Checks that nothing is known to keep the service from starting again.
+fn check_restart(store: &Store, service: &Service) -> Result<(), RunStateError> {
+    let name = service.spec.name.clone();
+    if let Some(other) = incomplete_dependency(store, service) {
+        return Err(RunStateError::IncompleteDependency(name, other.to_owned()));
+    }
+    if runs_old_spec(store, service) {
+        return Err(RunStateError::UnfinishedUpdate(name));
+    }
+    let live = store.service_tasks(service.id).filter(|task| task.is_live());
+    let closed = live.filter_map(|task| store.node(task.node?)).find(|node| {
+        node.spec.availability() == NodeAvailability::Pause || node.condition().is_some()
+    });
+    match closed {
+        Some(node) => Err(RunStateError::UnschedulableNode(name, node.spec.name.clone())),
+        None => Ok(()),
+    }
 }
 
 fn runs_old_spec(store: &Store, service: &Service) -> bool {

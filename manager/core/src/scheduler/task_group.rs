@@ -269,13 +269,24 @@ impl TaskGroup {
     pub(super) fn waits_for_storage_node(&self, store: &Store, task: &Task) -> Option<String> {
         let last = store.task(task.predecessors.first()?.task)?;
         let node = store.node(last.node?)?;
-        let (name, condition) = (&node.spec.name, node.condition()?);
         let is_bound = last.has_anonymous_volumes() && !last.moving && !last.preempted;
-        let is_in_service = node.status.state() == NodeState::Ready
-            && node.spec.availability() == NodeAvailability::Active;
-        let may_stay = task.pinned_node.is_none() && self.rules.violation(node).is_none();
-        (is_bound && is_in_service && may_stay)
-            .then(|| format!("its volumes are on {name}, which is unschedulable ({condition})"))
+        if !is_bound || task.pinned_node.is_some() || self.rules.violation(node).is_some() {
+            return None;
+        }
+        // A start is not a failover: the user expects the data from before the stop.
+        let is_start = last.state().is_terminal() && store.service(task.service)?.has_retired(last);
+        let remedy = "drain the node to start without them";
+        let state = match (node.status.state(), node.spec.availability()) {
+            (_, NodeAvailability::Drain) => return None,
+            (NodeState::Unknown, _) => "not connected yet".to_owned(),
+            (NodeState::Ready, NodeAvailability::Active) => {
+                format!("unschedulable ({})", node.condition()?)
+            }
+            _ if !is_start => return None,
+            (NodeState::Down, _) => format!("down; {remedy}"),
+            (NodeState::Ready, NodeAvailability::Pause) => format!("paused; {remedy}"),
+        };
+        Some(format!("its volumes are on {}, which is {state}", node.spec.name))
     }
 
     fn check_pinned_node(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::RunState::{self, Restarting, Started, Stopped};
-use shoal_proto::v1::{ClusterState, RestartCondition, SetRunStateResponse};
+use shoal_proto::v1::{ClusterState, NodeAvailability, RestartCondition, SetRunStateResponse};
 
 use super::*;
 use crate::deploy::{RunStateError, set_run_state};
@@ -54,6 +54,7 @@ fn step(leader: &mut Leader) -> String {
         if task.desired == TaskState::Running {
             seen.insert(format!("+{name}"));
             (status.container_id, status.lineage) = (task.id.to_string(), 1);
+            status.anonymous_volumes = vec![Default::default(); usize::from(name == "db")];
             status.set_health(shoal_proto::v1::Health::Healthy);
             if name == "once" {
                 status.set_state(TaskState::Complete);
@@ -176,6 +177,27 @@ fn stop_does_not_wait_for_a_node_that_goes_down() {
     steps(&mut leader);
     assert!(leader.cluster.store.tasks().all(|task| !task.is_live()));
     assert!(set(&mut leader, ALL, Stopped).unwrap().warnings[0].contains("unreachable"));
+}
+
+#[test]
+fn start_waits_for_the_node_that_has_the_anonymous_volumes() {
+    let mut leader = deployed(&stack_spec("app", &["db"]));
+    let home = |leader: &Leader| lookup::task(&leader.cluster.store, "app_db.1").unwrap().node;
+    let ready = node(home(&leader).unwrap().bits());
+    let (mut paused, mut down, mut unknown) = (ready.clone(), ready.clone(), ready.clone());
+    paused.spec.set_availability(NodeAvailability::Pause);
+    down.status.set_state(NodeState::Down);
+    unknown.status.set_state(NodeState::Unknown);
+    leader.put(paused.clone());
+    assert!(matches!(set(&mut leader, ALL, Restarting), Err(RunStateError::UnschedulableNode(..))));
+    for host in [paused, down, unknown] {
+        run(&mut leader, ALL, Stopped);
+        leader.put(host);
+        assert!(run(&mut leader, ALL, Started).is_empty());
+        leader.put(ready.clone());
+        assert_eq!(steps(&mut leader), ["+db"]);
+        assert_eq!(home(&leader), Some(ready.id));
+    }
 }
 
 #[test]
