@@ -122,12 +122,12 @@ fn failing_health_checks(tasks: &[Task]) -> Vec<String> {
             };
             if !status.health_command.is_empty() {
                 let (name, command) = (name_of(task), &status.health_command);
-                let note = format!("Health check of {name}: {command}\n  {result}");
+                let note = [format!("Health check of {name}: {command}"), format!("  {result}")];
                 notes.entry(&task.service_id).or_insert(note);
             }
         }
     }
-    notes.into_values().collect()
+    notes.into_values().flatten().collect()
 }
 
 /// Returns a task's node. A node that has left the cluster is named by its ID.

@@ -105,7 +105,7 @@ fn failing_services_are_reported_in_each_format() {
     expect(&hook, "job_failed", "app_hooked", &["firing"]);
     expect_status(&agent, "Services:  0/4 healthy");
     let notes = agent.ctl(&["service", "ps", "app_sick"]).stderr;
-    assert!(notes.contains("echo CHECK-OUTPUT; false") && notes.contains("1: CHECK"), "{notes}");
+    assert!(notes.contains("echo CHECK-OUTPUT; false\n") && notes.contains("1: CHECK"), "{notes}");
     for output in ["CHECK-OUTPUT", "HOOK-OUTPUT"] {
         expect_status(&agent, output);
         until(output, || format!("{:?}", hook.requests("/all")), |sent| sent.contains(output));
