@@ -14,13 +14,17 @@ use crate::store::{Service, Store, Task, Volume};
 /// How long the replacement of a service's only task can explain the problems of its clients.
 const MAX_RESTART_PERIOD: Duration = Duration::from_secs(60);
 /// How long an interruption is remembered. It covers a restart delay and a stable run.
-const AFTERMATH_PERIOD: Duration = Duration::from_secs(180);
+pub(super) const AFTERMATH_PERIOD: Duration = Duration::from_secs(180);
 
 /// The state of a planned interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Interruption {
+    /// A service in the same stack is stopped.
     InProgress,
+    /// A service in the same stack was stopped recently.
     Recent,
+    /// A service that only shares a network is stopped or was recently. It may have another owner.
+    OtherStack,
 }
 
 /// When each service was last seen stopped on purpose, by the IDs of its stack and its networks.
@@ -46,9 +50,15 @@ impl Interruptions {
 
     /// Returns the state of the latest interruption of another service that `service` may use.
     pub(super) fn affecting(&self, service: &Service, now: SystemTime) -> Option<Interruption> {
-        let others = scopes(service).filter_map(|scope| self.0.get(&scope)).flatten();
-        let latest = others.filter(|(id, _)| **id != service.id).map(|(_, at)| *at).max()?;
-        Some(if latest == now { Interruption::InProgress } else { Interruption::Recent })
+        let latest = |scope: String| {
+            let others = self.0.get(&scope)?.iter().filter(|(id, _)| **id != service.id);
+            others.map(|(_, at)| *at).max()
+        };
+        match service.stack.and_then(|id| latest(id.to_string())) {
+            Some(at) if at == now => Some(Interruption::InProgress),
+            Some(_) => Some(Interruption::Recent),
+            None => scopes(service).find_map(latest).map(|_| Interruption::OtherStack),
+        }
     }
 }
 

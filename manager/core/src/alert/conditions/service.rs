@@ -19,6 +19,8 @@ use crate::store::{Service, Task};
 
 /// Time that a service gets to recover after the planned interruption of a service that it may use.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(60);
+/// Longest time for which an interruption in another stack delays the alert of an outage.
+const OTHER_STACK_PERIOD: Duration = Duration::from_secs(90);
 /// Grace period of a service whose start makes normal progress, such as a pull or a migration.
 const SLOW_START_PERIOD: Duration = Duration::from_secs(1800);
 
@@ -75,7 +77,10 @@ impl Scan<'_> {
             problem.is_expected |= interruption == Interruption::InProgress;
             problem.grace_period = match kind {
                 // These problems last until a task has been stable for a while.
-                CrashLoop | ServiceUnhealthy if is_running => Duration::MAX,
+                CrashLoop | ServiceUnhealthy if is_running => planned::AFTERMATH_PERIOD,
+                _ if interruption == Interruption::OtherStack => {
+                    problem.grace_period.max(OTHER_STACK_PERIOD)
+                }
                 _ => problem.grace_period.max(RECOVERY_PERIOD),
             };
         }

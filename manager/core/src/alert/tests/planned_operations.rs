@@ -4,7 +4,7 @@ use shoal_proto::v1::{self, VolumeOperationKind as Kind, VolumePhase};
 
 use super::outages::{database, unplaced, web};
 use super::*;
-use crate::testing::spec_of;
+use crate::testing::{attached, network, spec_of, task_spec_of};
 
 fn stopped(task: &mut Task) {
     task.desired = TaskState::Shutdown;
@@ -125,4 +125,19 @@ fn drain_raises_an_alert_only_if_no_replica_is_left() {
     fixture.cluster.delete(Key::Task(TaskId::from_bits(3)));
     assert_eq!(fixture.during(15), ["service_unschedulable"]);
     fixture.assert_says("--availability active node-1");
+}
+
+#[test]
+fn long_restore_does_not_hide_an_outage_in_another_stack() {
+    let (mut fixture, (mut db, _)) = (Fixture::upgraded(), database());
+    let (mut other, proxy) = (service(3, "other", 1), network(1, "proxy", ""));
+    for service in [&mut db, &mut other] {
+        task_spec_of(service).networks.push(attached(&proxy));
+    }
+    fixture.cluster.put(proxy);
+    fixture.set_operation(Kind::Restore, VolumePhase::Offline);
+    fixture.set_task(1, &db, TaskState::Pending, unplaced);
+    fixture.set_task(2, &other, TaskState::Running, unhealthy);
+    assert_eq!(fixture.during(85), NONE);
+    assert_eq!(fixture.during(15), ["service_unhealthy"]);
 }
