@@ -198,7 +198,7 @@ fn undo_message(stack: &str, rollout: &StackRollout) -> String {
             "nothing to roll back: stack {stack} has no earlier revision that worked, or this deploy \
              did not change it; to undo an earlier deploy, run \"ctl stack rollback {stack}\""
         ),
-        _ => format!("the deploy was not rolled back, because {stack} was stopped or removed"),
+        _ => format!("the deploy was not rolled back, because another request has changed {stack}"),
     }
 }
 

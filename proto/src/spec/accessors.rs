@@ -49,19 +49,6 @@ impl v1::Service {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use crate::v1::Task;
-
-    #[test]
-    fn unset_messages_read_as_empty() {
-        let mut task = Task::default();
-        assert_eq!(task.spec().container().image, "");
-        task.spec.get_or_insert_default().container.get_or_insert_default().image = "web".into();
-        assert_eq!(task.spec().container().image, "web");
-    }
-}
-
 impl crate::v1::StackPayload {
     /// Returns the full name if this is a secret that the stack owns.
     #[must_use]
@@ -77,5 +64,18 @@ impl crate::v1::StackRollout {
     pub fn is_active(&self) -> bool {
         use crate::v1::StackRolloutState::{InProgress, RollingBack};
         matches!(self.state(), InProgress | RollingBack)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::v1::Task;
+
+    #[test]
+    fn unset_messages_read_as_empty() {
+        let mut task = Task::default();
+        assert_eq!(task.spec().container().image, "");
+        task.spec.get_or_insert_default().container.get_or_insert_default().image = "web".into();
+        assert_eq!(task.spec().container().image, "web");
     }
 }

@@ -91,6 +91,10 @@ impl Supervisor {
             let Some(rollout) = stack.rollout.as_ref().filter(|one| one.is_active()) else {
                 continue;
             };
+            if let Some(changes) = follow_updates(store, stack, rollout, context) {
+                self.queue.insert(id);
+                return changes;
+            }
             let known = known.filter(|known| known.rollout == *rollout);
             let followed = known.unwrap_or_else(|| Followed::new(rollout, uptime, context));
             let status = self.followed.entry(id).or_insert(followed).poll(store, uptime, context);
@@ -134,6 +138,49 @@ impl Followed {
 
 fn timeout(rollout: &StackRollout) -> Option<Duration> {
     Some(std_duration(&rollout.options?.timeout?)).filter(|limit| !limit.is_zero())
+}
+
+/// Makes the rollout wait for the newer spec of a service that a user has since restarted or
+/// updated, as by rotating a secret. A user who sets another image has taken over, so the rollout
+/// fails and is not undone.
+fn follow_updates(
+    store: &Store,
+    stack: &Stack,
+    old: &StackRollout,
+    context: &mut Context<'_>,
+) -> Option<Changes> {
+    use shoal_proto::v1::UpdateState::{RollbackPaused, RolledBack, RollingBack};
+    let (mut rollout, mut changes) = (old.clone(), Changes::default());
+    for (index, awaited) in old.services.iter().enumerate() {
+        let Some(service) = awaited.id.parse().ok().and_then(|id| store.service(id)) else {
+            continue;
+        };
+        let current = (service.spec_version, service.job.iteration);
+        if current == (awaited.spec_version, awaited.job_iteration)
+            || service.spec.schedule.is_some()
+            || matches!(service.update.state(), RollingBack | RollbackPaused | RolledBack)
+        {
+            continue;
+        }
+        let deployed =
+            store.revisions(service.id).rfind(|one| one.spec_version == awaited.spec_version);
+        let container = deployed.and_then(|one| one.spec.task().container.as_ref());
+        if container.is_none_or(|container| container.image != service.image()) {
+            rollout.set_state(StackRolloutState::Failed);
+            rollout.reasons.push(format!(
+                "service {} was modified by another request during the rollout",
+                awaited.name
+            ));
+            finish(store, stack, rollout, context, &mut changes);
+            return Some(changes);
+        }
+        let followed = &mut rollout.services[index];
+        (followed.spec_version, followed.job_iteration) = current;
+    }
+    (rollout != *old).then(|| {
+        changes.update(context, Stack { rollout: Some(rollout), ..stack.clone() });
+        changes
+    })
 }
 
 /// Returns the changes that follow the end of a deploy, or of its automatic rollback.

@@ -162,3 +162,21 @@ fn rollback_keeps_the_backup_policy_and_its_password() {
         assert_eq!(site.stack().spec.volumes[0].backup, second.volumes[0].backup);
     }
 }
+
+#[test]
+fn change_during_a_good_deploy_does_not_roll_it_back() {
+    let mut site = Site::running(&[with_secret(1, "old")]);
+    site.options.rollback_on_failure = true;
+    site.submit(&with_secret(2, "old")).unwrap();
+    site.rotate("rotated");
+    assert_eq!((site.settle(), site.secret()), (Succeeded, "rotated"));
+
+    site.submit(&with_secret(3, "old")).unwrap();
+    let web = site.web();
+    let mut edited = (*web.spec).clone();
+    container(&mut edited).image = "web:hotfix".to_owned();
+    site.cluster.commit(|store, context, changes| {
+        deploy::update_service(store, &web, 0, edited, context, changes).unwrap();
+    });
+    assert_eq!((site.settle(), site.serving()), (Failed, vec!["web:hotfix"; 2]));
+}
