@@ -127,13 +127,18 @@ pub(super) fn awaits_drained_node(store: &Store, service: &Service, task: &Task)
         && ready_tasks(store, service).next().is_some()
 }
 
-/// Returns whether a task follows no failure and is on its normal way to running.
+/// Returns whether a task follows no failure and is on its normal way to running. That does not
+/// excuse an update or a drain that has taken a site offline.
 pub(super) fn is_starting(store: &Store, service: &Service, task: &Task) -> bool {
     let is_blocked = store.is_lost(task)
         || task.status.activity() == TaskActivity::AwaitingDiskSpace
         || predecessor(store, task).is_some_and(|old| store.is_lost(old))
         || failed_dependency(store, service, task).is_some();
-    task.failures == 0 && !is_blocked
+    let is_public = !service.routes().is_empty() || !service.spec.ports.is_empty();
+    let has_served =
+        |old: &Arc<Task>| old.status.run_seconds > 0 && !old.dormant && !service.has_retired(old);
+    let is_outage = is_public && store.service_tasks(service.id).any(has_served);
+    task.failures == 0 && !is_blocked && !is_outage
 }
 
 /// Returns a dependency of a waiting task that is failing or stopped.

@@ -141,3 +141,18 @@ fn long_restore_does_not_hide_an_outage_in_another_stack() {
     assert_eq!(fixture.during(85), NONE);
     assert_eq!(fixture.during(15), ["service_unhealthy"]);
 }
+
+#[test]
+fn slow_start_is_an_outage_only_if_the_site_was_serving() {
+    let mut fixture = Fixture::upgraded();
+    fixture.set_task(1, &web(), TaskState::Starting, |_| ());
+    assert_eq!(fixture.during(600), NONE);
+    fixture.set_task(1, &web(), TaskState::Running, |_| ());
+    assert_eq!(fixture.after(60), NONE);
+    fixture.set_task(1, &web(), TaskState::Shutdown, |task| {
+        (task.desired, task.status.run_seconds) = (TaskState::Shutdown, 60);
+    });
+    fixture.set_task(2, &web(), TaskState::Starting, |_| ());
+    assert_eq!(fixture.during(85), NONE);
+    assert_eq!(fixture.during(15), ["service_down"]);
+}
