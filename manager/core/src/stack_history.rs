@@ -22,6 +22,7 @@ use shoal_proto::v1::{
 };
 
 pub use plan::{PlanOptions, plan};
+pub(crate) use rollback::unrestored_paths;
 pub use rollback::{RollbackOptions, changed_secrets, roll_back};
 
 use crate::clock_random::Context;

@@ -87,4 +87,9 @@ fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
     let output =
         laptop.shell("ctl service update -d --env-add A=1 t_a; ctl stack export t later 2>&1");
     assert!(output.contains("not in the export"), "{output}");
+
+    laptop.shell("sed -i s/one/two/ t/app.conf");
+    manager.must(&["stack", "deploy", "--monitor", "0s", "-f", &file]);
+    let output = laptop.shell("ctl stack rollback --monitor 0s t 2>&1");
+    assert!(output.contains("app.conf has changed since revision"), "{output}");
 }

@@ -1,6 +1,6 @@
 //! Deploys an earlier revision of a stack, without undoing its backup policies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_proto::Feature;
@@ -70,8 +70,31 @@ pub fn roll_back(
         });
     }
     summary.warnings.extend(check_writers(store, WriterOptions::default(), context, changes)?);
+    summary.warnings.extend(unrestored_paths(store, revision));
     summary.notes.extend(notes);
     Ok(summary)
+}
+
+/// Warns of each project path that has changed since `revision`, and that tasks mount directly from
+/// a node. Shoal never writes there.
+pub(crate) fn unrestored_paths(store: &Store, revision: &StackRevision) -> BTreeSet<String> {
+    let latest = store.stack_revisions(revision.id.stack).next_back();
+    let current = latest.into_iter().flat_map(|one| &one.source).flat_map(|source| &source.mounts);
+    let current: BTreeMap<_, _> = current.map(|one| (&one.host_path, &one.stored_digest)).collect();
+    let changed = revision.source.iter().flat_map(|source| &source.mounts).filter(|old| {
+        !old.host_path.is_empty()
+            && !old.stored_digest.is_empty()
+            && current.get(&old.host_path).is_some_and(|digest| **digest != old.stored_digest)
+    });
+    let number = revision.id.number;
+    let warnings = changed.map(|old| {
+        format!(
+            "{} has changed since revision {number} and is not restored, because it is mounted \
+             from its node; restore it there and deploy again",
+            old.host_path
+        )
+    });
+    warnings.collect()
 }
 
 /// Returns the names of the secrets that a manual rollback to `revision` would give another value.

@@ -265,9 +265,12 @@ fn undo(
         Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
     }
     let next = stack_history::applied(store, &changes)?;
+    let unrestored = stack_history::unrestored_paths(store, target);
+    let unrestored = unrestored.iter().take(MAX_REASONS).map(|text| truncate(text, MAX_TEXT_LEN));
     if let Some(stack) = changes.stack_mut() {
         stack.rollout = Some(StackRollout {
             state: StackRolloutState::RollingBack.into(),
+            reasons: rollout.reasons.iter().cloned().chain(unrestored).collect(),
             services: awaited_services(&next, stack, &summary),
             started_at: Some(context.stamp()),
             ..rollout.clone()
