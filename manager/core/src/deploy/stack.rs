@@ -279,9 +279,9 @@ impl StackPass<'_, '_, '_> {
             return Ok(same.id);
         }
         match secrets_configs::check(&spec, data) {
-            // Compose projects use empty files for optional secrets.
+            // Compose projects use empty files for optional secrets, and mount empty directories.
             Err(secrets_configs::PayloadError::Empty {
-                kind: PayloadKind::Secret | PayloadKind::Config,
+                kind: PayloadKind::Secret | PayloadKind::Config | PayloadKind::Files,
                 ..
             }) => {}
             checked => checked?,
