@@ -1,5 +1,9 @@
 //! Writable project files across rollbacks, volume moves and the removal of their stack.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
 use shoal_tests::{TestCluster, serial_guard, skip, until};
 
 use crate::public_api::project_files::laptop;
@@ -75,9 +79,13 @@ fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
     let manager = &cluster.managers[0];
     manager.import_busybox();
     let laptop = laptop(&cluster, &manager.create_token("admin", &["--role", "admin"]));
-    let file =
-        laptop.file("t/app.yml", &PROJECT.replace("./dir:/dir", "./key:/key, ../outside:/outside"));
-    laptop.shell("echo one | tee outside t/key t/app.conf; chmod 600 t/key; chmod 644 t/app.conf");
+    let dir = Path::new(&manager.file("outside", "one")).with_file_name("t");
+    fs::create_dir(&dir).unwrap();
+    let file = manager
+        .file("t/app.yml", &PROJECT.replace("./dir:/dir", "./key:/key, ../outside:/outside"));
+    for (name, mode) in [("t/key", 0o600), ("t/app.conf", 0o644)] {
+        fs::set_permissions(manager.file(name, "one"), Permissions::from_mode(mode)).unwrap();
+    }
     manager.must(&["stack", "deploy", "--monitor", "0s", "-f", &file]);
     let files =
         laptop.shell("ctl stack export t copy >&2; cd copy; ctl stack plan --exit-code >&2; ls");
@@ -88,7 +96,7 @@ fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
         laptop.shell("ctl service update -d --env-add A=1 t_a; ctl stack export t later 2>&1");
     assert!(output.contains("not in the export"), "{output}");
 
-    laptop.shell("sed -i s/one/two/ t/app.conf");
+    fs::write(dir.join("app.conf"), "two").unwrap();
     manager.must(&["stack", "deploy", "--monitor", "0s", "-f", &file]);
     let output = laptop.shell("ctl stack rollback --monitor 0s t 2>&1");
     assert!(output.contains("app.conf has changed since revision"), "{output}");
