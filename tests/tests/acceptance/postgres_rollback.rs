@@ -90,7 +90,7 @@ fn deploys_and_rollbacks_fail_no_request() {
     cluster.managers[leader].restart();
     let manager = &cluster.managers[0];
     let stacks = || manager.ctl(&["stack", "ls", "--format", "json"]).stdout;
-    until("the deploy is undone", stacks, |json| json.contains("STACK_ROLLOUT_STATE_ROLLED_BACK"));
+    until("the deploy is undone", stacks, |json| json.contains("(rolled back)"));
     assert_serves("1");
     assert_eq!(migrations(manager), "1 2 1 3 1 4");
 
