@@ -214,9 +214,9 @@ fn reopen_job(service: &mut Service) {
     service.job.message.clear();
 }
 
-/// Marks a service for removal.
+/// Marks a service for removal. This also ends the delay of a removal by a deploy.
 pub fn remove_service(service: &Service, context: &Context<'_>, changes: &mut Changes) {
-    if !service.removing {
+    if !service.removing || service.stack.is_some() {
         changes.update(context, service.marked_for_removal());
     }
 }

@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use shoal_proto::v1::TaskState;
 
 use super::fencing::Lost;
 use super::leader_state::LeaderState;
-use super::stop;
+use super::{dependency, stop};
 use crate::clock_random::{Context, earliest};
 use crate::network_change::detach_containers;
 use crate::revision;
-use crate::store::{Changes, Key, Network, Object, Payload, Service, Stack, Store};
+use crate::store::{Changes, Key, Network, Object, Payload, Service, Stack, Store, Task};
+use crate::volume::mounts;
 
 /// Maximum bytes of payloads rewritten per pass. A Raft entry is limited to 16 MiB and also holds
 /// other changes.
 const MAX_RELEASED_BYTES: usize = 2 << 20;
+/// Interval between checks of a removed service that old tasks of other services still need.
+const NEEDED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stops the service's tasks, deletes each once it has terminated, and finally deletes the service.
 /// Returns when to check again.
@@ -27,6 +30,9 @@ pub(super) fn reconcile_service(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
+    if is_still_needed(store, service) {
+        return Some(context.now + NEEDED_CHECK_INTERVAL);
+    }
     let mut left = false;
     let mut wake_at = None;
     for task in store.service_tasks(service.id) {
@@ -48,6 +54,54 @@ pub(super) fn reconcile_service(
         changes.delete(&Object::from(service.clone()));
     }
     wake_at
+}
+
+/// Returns whether a service that a deploy or rollback has removed must keep running for the old
+/// tasks of another service: those that depend on it, or whose update waits for a migration.
+/// Otherwise a failed rollout would leave the old version without its backend.
+fn is_still_needed(store: &Store, service: &Service) -> bool {
+    let Some(stack) = service.stack.and_then(|id| store.stack(id)) else { return false };
+    let runs = |task: &&Arc<Task>| task.is_live() && task.state() == TaskState::Running;
+    // A removal by hand is newer than the latest revision, and is never delayed.
+    let deployed =
+        store.stack_revisions(stack.id).next_back().map(|last| last.meta.created_version);
+    if stack.removing
+        || deployed < Some(service.meta.version)
+        || service.is_job()
+        || !store.service_tasks(service.id).any(|task| runs(&task))
+    {
+        return false;
+    }
+    let others = || store.stack_services(stack.id).filter(|other| !other.removing);
+    let needs_it = |other: &Arc<Service>| {
+        let tasks =
+            store.service_tasks(other.id).filter(runs).filter(|task| !other.is_current(task));
+        let old: BTreeSet<u64> = tasks.map(|task| task.spec_version).collect();
+        let revisions = store.revisions(other.id).filter(|one| old.contains(&one.spec_version));
+        revisions.flat_map(|one| &one.spec.depends_on).any(|one| one.service == service.spec.name)
+            || !old.is_empty() && dependency::pending_one_shots(store, other).next().is_some()
+    };
+    others().any(needs_it) && !others().any(|other| obstructs(store, service, other))
+}
+
+/// Returns whether `other` may need the data, name, address, port or capacity that `removed` holds.
+fn obstructs(store: &Store, removed: &Service, other: &Service) -> bool {
+    let mut written =
+        mounts::of_service(removed).filter(|one| !one.read_only && !one.source.is_empty());
+    let is_unschedulable =
+        |task: &Arc<Task>| task.is_live() && task.node.is_none() && !task.status.error.is_empty();
+    written.any(|own| {
+        mounts::of_service(other)
+            .any(|one| !one.source.is_empty() && mounts::overlap(&own.source, &one.source))
+    }) || removed.container_name().is_some_and(|name| other.container_name() == Some(name))
+        || removed.spec.ports.iter().any(|port| port.is_fixed_host_port())
+        || removed
+            .spec
+            .task()
+            .networks
+            .iter()
+            .any(|one| !one.address.is_empty() || !one.address6.is_empty())
+        || store.service_tasks(other.id).any(is_unschedulable)
 }
 
 /// Tears down a stack marked for removal: its services, then its networks, then the stack itself.

@@ -300,6 +300,28 @@ fn no_rollback_starts_code_whose_migration_has_failed() {
 }
 
 #[test]
+fn removed_service_runs_until_the_old_tasks_no_longer_need_it() {
+    let mut with_cache = app(2);
+    with_cache.services.extend(stack_spec("app", &["cache"]).services);
+    let needs_cache = Dependency { service: "app_cache".to_owned(), ..Dependency::default() };
+    declared(&mut with_cache, "web").depends_on.push(needs_cache);
+    for is_removed_by_hand in [false, true] {
+        let mut site = Site { broken: "migrate:1", ..Site::running(&[app(1), with_cache.clone()]) };
+        assert_eq!(site.roll_back(RollbackOptions::default()), Failed);
+        let cache = Arc::clone(site.cluster.store.service_by_name("app_cache").unwrap());
+        assert!(site.cluster.store.service_tasks(cache.id).any(|task| task.is_live()));
+        if is_removed_by_hand {
+            site.cluster
+                .commit(|_, context, changes| deploy::remove_service(&cache, context, changes));
+            site.settle();
+        } else {
+            site.roll_back(RollbackOptions { skip_jobs: true, ..Default::default() });
+        }
+        assert!(site.cluster.store.service(cache.id).is_none());
+    }
+}
+
+#[test]
 fn timeout_starts_the_automatic_rollback() {
     let (mut site, limit) = (Site::running(&[app(1)]), Duration::from_secs(60));
     site.options = RolloutOptions {

@@ -16,7 +16,7 @@ use shoal_proto::v1::VolumeFile;
 /// Name suffixes of SQLite's journals. They hold writes that the database file does not show yet.
 const JOURNAL_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
-/// What a volume has at a path.
+/// The entry that a volume has at a path.
 #[derive(PartialEq)]
 pub(super) enum Found {
     Missing,
