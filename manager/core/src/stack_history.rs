@@ -36,6 +36,8 @@ pub const MAX_SOURCE_BYTES: usize = 1 << 20;
 const FAILED_ORIGIN: &str = "failed deploy";
 /// The origin of a revision that was replaced before its services could run.
 const INCOMPLETE_ORIGIN: &str = "did not complete";
+/// The origin of a revision that saves the changes made by hand to such a revision.
+const EDITED_INCOMPLETE_ORIGIN: &str = "changed while incomplete";
 
 /// The circumstances of a change to a stack.
 #[derive(Debug, Clone, Copy)]
@@ -80,7 +82,7 @@ pub fn record(
         })
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let origin = verdict.unwrap_or("changed between deploys");
+        let origin = match verdict { Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN, other => other.unwrap_or("changed between deploys") };
         let cause = Cause { origin, author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
@@ -138,7 +140,7 @@ fn is_incomplete(store: &Store, stack: &Stack) -> bool {
 
 /// Returns the revisions, newest first, except those that are marked as incomplete.
 fn completed<'a>(store: &'a Store, stack: &Stack) -> impl Iterator<Item = &'a Arc<StackRevision>> {
-    store.stack_revisions(stack.id).rev().filter(|one| one.origin != INCOMPLETE_ORIGIN)
+    store.stack_revisions(stack.id).rev().filter(|one| ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*one.origin))
 }
 
 /// Returns the revision that a rollback restores by default. It skips failed deploys, and the

@@ -119,11 +119,9 @@ fn restored_spec(
     options: RollbackOptions,
 ) -> (StackSpec, Vec<String>) {
     let current = snapshot::take(store, &revision.snapshot.name);
-    let mut spec = match store.stack_revisions(revision.id.stack).next_back() {
-        Some(failed) if options.after_failure => {
-            revert::stack(&revision.snapshot, &failed.snapshot, &current)
-        }
-        _ => revision.snapshot.clone(),
+    let mut spec = match options.after_failure {
+        true => without_later_deploys(store, revision, current.clone()),
+        false => revision.snapshot.clone(),
     };
     let notes = keep_backup_policies(&mut spec, &current, options.after_failure);
     let mut spec = snapshot::with_data(store, &spec);
@@ -152,6 +150,16 @@ fn restored_spec(
     supplied.append(&mut spec.project_secrets);
     spec.project_secrets = supplied;
     (spec, notes)
+}
+
+/// Reverts each deploy since `target` in `current`, newest first, and keeps the changes by hand.
+fn without_later_deploys(store: &Store, target: &StackRevision, current: StackSpec) -> StackSpec {
+    let all = store.stack_revisions(target.id.stack);
+    let revisions: Vec<_> = all.filter(|one| one.id.number >= target.id.number).collect();
+    let deploys = revisions.windows(2).rev().filter(|pair| {
+        pair[1].origin != super::EDITED_INCOMPLETE_ORIGIN || pair[0].id.number + 1 != pair[1].id.number
+    });
+    deploys.fold(current, |spec, pair| revert::stack(&pair[0].snapshot, &pair[1].snapshot, &spec))
 }
 
 fn secret_name(payload: &StackPayload) -> Option<&str> {

@@ -180,3 +180,13 @@ fn change_during_a_good_deploy_does_not_roll_it_back() {
     });
     assert_eq!((site.settle(), site.serving()), (Failed, vec!["web:hotfix"; 2]));
 }
+
+#[test]
+fn automatic_rollback_keeps_a_rotation_between_two_failed_deploys() {
+    let mut site = Site { broken: "migrate:2", ..Site::running(&[with_secret(1, "file")]) };
+    assert_eq!(site.deploy(&with_secret(2, "file")), Failed);
+    site.rotate("rotated");
+    (site.broken, site.options.rollback_on_failure) = ("migrate:3", true);
+    assert_eq!((site.deploy(&with_secret(3, "file")), site.secret()), (RolledBack, "rotated"));
+    assert_eq!(site.serving(), ["web:1"; 2]);
+}
