@@ -305,7 +305,10 @@ fn secrets_stay_off_disk_and_updates_reach_tasks() {
     );
     // A rollback restores the old version, and a second rollback restores the new version.
     for wanted in ["first-secret-value", "second"] {
-        agent.must(&["service", "rollback", "web"]);
+        assert!(
+            agent.expect_exit(1, &["service", "rollback", "web"]).stderr.contains("secret key")
+        );
+        agent.must(&["service", "rollback", "--restore-secrets", "web"]);
         let token = || agent.ctl(&["exec", "web.1", "cat", "/run/secrets/token"]).stdout;
         until(&format!("{wanted} is restored"), token, |token| token == wanted);
     }

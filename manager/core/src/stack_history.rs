@@ -82,7 +82,10 @@ pub fn record(
         })
     {
         let source = last.and_then(|last| last.source.as_ref());
-        let origin = match verdict { Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN, other => other.unwrap_or("changed between deploys") };
+        let origin = match verdict {
+            Some(INCOMPLETE_ORIGIN) => EDITED_INCOMPLETE_ORIGIN,
+            other => other.unwrap_or("changed between deploys"),
+        };
         let cause = Cause { origin, author: None, source, ..cause };
         let recorded = last.map_or(&before, |last| &last.snapshot);
         number += 1;
@@ -140,7 +143,10 @@ fn is_incomplete(store: &Store, stack: &Stack) -> bool {
 
 /// Returns the revisions, newest first, except those that are marked as incomplete.
 fn completed<'a>(store: &'a Store, stack: &Stack) -> impl Iterator<Item = &'a Arc<StackRevision>> {
-    store.stack_revisions(stack.id).rev().filter(|one| ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*one.origin))
+    store
+        .stack_revisions(stack.id)
+        .rev()
+        .filter(|one| ![INCOMPLETE_ORIGIN, EDITED_INCOMPLETE_ORIGIN].contains(&&*one.origin))
 }
 
 /// Returns the revision that a rollback restores by default. It skips failed deploys, and the

@@ -56,7 +56,7 @@ fn backup_runs_nothing_but_restic_in_a_container() {
     assert!(failed.contains("AWS_SHARED_CREDENTIALS_FILE, which is not supported"), "{failed}");
     assert!(listener.accept().is_err(), "restic must not have run");
 
-    ci.must(&deploy_line(ci.agent, KEYS));
+    ci.must(&format!("{} --overwrite-secrets", deploy_line(ci.agent, KEYS)));
     let socket = format!("unix://{}", agent.socket().display());
     let args = ["--host", &socket, "volume", "backup", "shop_data"];
     let client = agent.host.start(binary("ctl").to_str().unwrap(), &args);

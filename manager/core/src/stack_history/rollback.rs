@@ -157,7 +157,8 @@ fn without_later_deploys(store: &Store, target: &StackRevision, current: StackSp
     let all = store.stack_revisions(target.id.stack);
     let revisions: Vec<_> = all.filter(|one| one.id.number >= target.id.number).collect();
     let deploys = revisions.windows(2).rev().filter(|pair| {
-        pair[1].origin != super::EDITED_INCOMPLETE_ORIGIN || pair[0].id.number + 1 != pair[1].id.number
+        pair[1].origin != super::EDITED_INCOMPLETE_ORIGIN
+            || pair[0].id.number + 1 != pair[1].id.number
     });
     deploys.fold(current, |spec, pair| revert::stack(&pair[0].snapshot, &pair[1].snapshot, &spec))
 }

@@ -48,7 +48,7 @@ const NOT_IN_SERVICE: &[(&str, &str)] = &[
     ("ContainerLimits", "memory_swap_bytes memory_reservation_bytes memory_swappiness"),
     ("ContainerLimits", "oom_kill_disable"),
     ("Mount", "external inherited node_id"),
-    ("PayloadReference", "env writable"),
+    ("PayloadReference", "env writable merge"),
 ];
 
 /// Returns the problems with the fields of the message `root` and its nested messages. Each field
