@@ -148,7 +148,7 @@ export async function breakAndRollBack(ui: Dashboard) {
   await ui.visit("/stacks/queue/revisions");
   await ui.sees(/^\+ .*no database/, ui.card("Changes in revision 2"));
   await ui.button("Roll back").click();
-  await ui.sees("Data in volumes is not rolled back");
+  await ui.sees("the data in volumes stay as they are");
   await ui.audit();
   await ui.confirm("Roll back");
   await ui.sees(/^Complete$/, ui.card("Rollout of revision 3"));
