@@ -128,15 +128,21 @@ pub(super) fn awaits_drained_node(store: &Store, service: &Service, task: &Task)
 }
 
 /// Returns whether a task follows no failure and is on its normal way to running. That does not
-/// excuse an update or a drain that has taken a site offline.
+/// excuse an update, a restart or a drain that has taken a site offline.
 pub(super) fn is_starting(store: &Store, service: &Service, task: &Task) -> bool {
     let is_blocked = store.is_lost(task)
         || task.status.activity() == TaskActivity::AwaitingDiskSpace
         || predecessor(store, task).is_some_and(|old| store.is_lost(old))
         || failed_dependency(store, service, task).is_some();
     let is_public = !service.routes().is_empty() || !service.spec.ports.is_empty();
-    let has_served =
-        |old: &Arc<Task>| old.status.run_seconds > 0 && !old.dormant && !service.has_retired(old);
+    // A site that was stopped only moments before its start is being restarted.
+    let is_restart = |old: &Task| {
+        let times = old.status.since.zip(service.run.changed_at);
+        times.is_some_and(|(end, start)| abs_diff(system_time(&end), system_time(&start)) < MAX_RESTART_PERIOD)
+    };
+    let has_served = |old: &Arc<Task>| {
+        old.status.run_seconds > 0 && !old.dormant && (!service.has_retired(old) || is_restart(old))
+    };
     let is_outage = is_public && store.service_tasks(service.id).any(has_served);
     task.failures == 0 && !is_blocked && !is_outage
 }

@@ -156,3 +156,20 @@ fn slow_start_is_an_outage_only_if_the_site_was_serving() {
     assert_eq!(fixture.during(85), NONE);
     assert_eq!(fixture.during(15), ["service_down"]);
 }
+
+#[test]
+fn slow_restart_is_an_outage_but_a_slow_start_after_a_stop_is_not() {
+    for (stopped_for, is_outage) in [(0, true), (3600, false)] {
+        let mut fixture = Fixture::upgraded();
+        fixture.set_task(1, &web(), TaskState::Shutdown, |task| {
+            (task.desired, task.status.run_seconds) = (TaskState::Shutdown, 60);
+        });
+        fixture.cluster.now += std::time::Duration::from_secs(stopped_for);
+        let mut started = web();
+        started.run.changed_at = Some(shoal_proto::api::time::timestamp(fixture.cluster.now));
+        started.run.last_task_version = fixture.cluster.store.version();
+        fixture.cluster.put(started.clone());
+        fixture.set_task(2, &started, TaskState::Starting, |_| ());
+        assert_eq!(fixture.during(100) == ["service_down"], is_outage);
+    }
+}
