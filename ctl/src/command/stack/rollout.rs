@@ -100,7 +100,11 @@ impl WaitArgs {
         output::line(format!("Rolling back {name} to revision {}", response.restored_revision))?;
         let deployed = response.deployed.unwrap_or_default();
         print_changes(&deployed)?;
-        self.wait(client, &deployed).await
+        let code = self.wait(client, &deployed).await?;
+        if code == ExitCode::SUCCESS && !self.detach && !deployed.urls.is_empty() {
+            crate::command::ingress::report_routes(client, name).await;
+        }
+        Ok(code)
     }
 }
 
