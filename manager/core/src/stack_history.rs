@@ -23,7 +23,7 @@ use shoal_proto::v1::{
 
 pub use plan::{PlanOptions, plan};
 pub(crate) use rollback::unrestored_paths;
-pub use rollback::{RollbackOptions, changed_secrets, roll_back};
+pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
 
 use crate::clock_random::Context;
 use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};

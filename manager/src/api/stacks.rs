@@ -31,7 +31,12 @@ static PLANS: Semaphore = Semaphore::const_new(1);
 /// A change to a whole stack, which can be committed or planned.
 pub(super) enum StackChange {
     Deploy(Box<DeployStackRequest>),
-    Rollback { target: Arc<StackRevision>, expected: u64, request: RollbackStackRequest },
+    Rollback {
+        target: Arc<StackRevision>,
+        source: Option<Box<StackSource>>,
+        expected: u64,
+        request: RollbackStackRequest,
+    },
 }
 
 impl StackChange {
@@ -45,7 +50,7 @@ impl StackChange {
     fn source(&self) -> Option<&StackSource> {
         match self {
             Self::Deploy(request) => request.source.as_ref(),
-            Self::Rollback { target, .. } => target.source.as_ref(),
+            Self::Rollback { source, .. } => source.as_deref(),
         }
     }
 
@@ -73,7 +78,7 @@ impl StackChange {
     ) -> Result<DeploySummary, Status> {
         match self {
             Self::Deploy(request) => decide_deploy(store, request, context, changes),
-            Self::Rollback { target, expected, request } => {
+            Self::Rollback { target, expected, request, .. } => {
                 check_revision(store, self.stack(), Some(*expected))?;
                 check_available(store, request.skip_jobs, "skipping jobs")?;
                 if !request.after_failure && !request.dry_run {
@@ -260,7 +265,8 @@ impl Api {
         let changed_secrets = stack_history::changed_secrets(&store, &target);
         let expected = request.expected_revision.unwrap_or(stack.revision);
         let (is_dry_run, reveal) = (request.dry_run, request.reveal);
-        let change = StackChange::Rollback { target, expected, request };
+        let source = stack_history::restored_source(&store, &target).map(Box::new);
+        let change = StackChange::Rollback { target, source, expected, request };
         let (plan, deployed) = match is_dry_run {
             true => (self.plan_stack_change(change, reveal).await?.plan, None),
             false => (None, Some(self.commit_stack(change).await?)),

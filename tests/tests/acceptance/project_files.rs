@@ -100,4 +100,7 @@ fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
     manager.must(&["stack", "deploy", "--monitor", "0s", "-f", &file]);
     let output = laptop.shell("ctl stack rollback --monitor 0s t 2>&1");
     assert!(output.contains("app.conf has changed since revision"), "{output}");
+    let exported = laptop
+        .shell("ctl stack export t last >/dev/null 2>&1; find last -name app.conf | xargs cat");
+    assert_eq!(exported.trim(), "two");
 }

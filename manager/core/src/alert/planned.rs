@@ -138,7 +138,9 @@ pub(super) fn is_starting(store: &Store, service: &Service, task: &Task) -> bool
     // A site that was stopped only moments before its start is being restarted.
     let is_restart = |old: &Task| {
         let times = old.status.since.zip(service.run.changed_at);
-        times.is_some_and(|(end, start)| abs_diff(system_time(&end), system_time(&start)) < MAX_RESTART_PERIOD)
+        times.is_some_and(|(end, start)| {
+            abs_diff(system_time(&end), system_time(&start)) < MAX_RESTART_PERIOD
+        })
     };
     let has_served = |old: &Arc<Task>| {
         old.status.run_seconds > 0 && !old.dormant && (!service.has_retired(old) || is_restart(old))

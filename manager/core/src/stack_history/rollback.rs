@@ -1,10 +1,13 @@
 //! Deploys an earlier revision of a stack, without undoing its backup policies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{PayloadKind, StackPayload, StackSpec, UpdateState, UpdateStatus};
+use shoal_proto::v1::{
+    PayloadKind, ProjectFile, StackPayload, StackSource, StackSpec, UpdateState, UpdateStatus,
+};
 
 use super::{diff, revert, snapshot};
 use crate::clock_random::Context;
@@ -73,6 +76,30 @@ pub fn roll_back(
     summary.warnings.extend(unrestored_paths(store, revision));
     summary.notes.extend(notes);
     Ok(summary)
+}
+
+/// Returns the source to store after a rollback to `revision`. Paths that tasks mount directly from a
+/// node are not restored, so they keep their latest stored files.
+#[must_use]
+pub fn restored_source(store: &Store, revision: &StackRevision) -> Option<StackSource> {
+    let mut source = revision.source.clone()?;
+    let latest = store.stack_revisions(revision.id.stack).next_back();
+    let Some(latest) = latest.and_then(|one| one.source.as_ref()) else { return Some(source) };
+    for old in source.mounts.iter_mut().filter(|old| !old.host_path.is_empty()) {
+        let same = latest
+            .mounts
+            .iter()
+            .find(|now| (&now.host_path, &now.path) == (&old.host_path, &old.path));
+        let Some(now) = same.filter(|now| now.stored_digest != old.stored_digest) else { continue };
+        old.stored_digest.clone_from(&now.stored_digest);
+        let is_mounted =
+            |file: &ProjectFile| now.path == "." || Path::new(&file.path).starts_with(&now.path);
+        source.mounted_files.retain(|file| !is_mounted(file));
+        source
+            .mounted_files
+            .extend(latest.mounted_files.iter().filter(|file| is_mounted(file)).cloned());
+    }
+    Some(source)
 }
 
 /// Warns of each project path that has changed since `revision`, and that tasks mount directly from

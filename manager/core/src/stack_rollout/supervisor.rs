@@ -245,10 +245,11 @@ fn undo(
             service.update.after_failure = false;
         }
     }
+    let source = stack_history::restored_source(store, target);
     let cause = Cause {
         origin: &format!("{} {number}", crate::revision::ROLLBACK_ORIGIN),
         author: rollout.author.as_ref(),
-        source: target.source.as_ref(),
+        source: source.as_ref(),
         after_failure: true,
     };
     stack_history::record(store, &stack.spec.name, cause, context, &mut changes)?;
