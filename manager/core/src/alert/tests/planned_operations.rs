@@ -163,6 +163,7 @@ fn slow_restart_is_an_outage_but_a_slow_start_after_a_stop_is_not() {
         let mut fixture = Fixture::upgraded();
         fixture.set_task(1, &web(), TaskState::Shutdown, |task| {
             (task.desired, task.status.run_seconds) = (TaskState::Shutdown, 60);
+            task.status.since = Some(task.meta.created_at);
         });
         fixture.cluster.now += std::time::Duration::from_secs(stopped_for);
         let mut started = web();
