@@ -26,6 +26,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// HTTP/2 stream window in bytes, which limits how much unread data a client buffers.
 const WINDOW: u32 = 4096;
 
+/// Creates a data directory, on tmpfs if possible. A manager refuses sessions while an fsync takes
+/// over a second, which other tests can cause on a shared disk. Unlike agents, these tests do not
+/// retry.
+fn data_dir() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
 pub(crate) struct Cluster {
     pub(crate) manager: Manager,
     dir: TempDir,
@@ -46,7 +53,7 @@ impl Cluster {
     pub(crate) async fn bootstrap() -> Self {
         // Fails harmlessly if another test has already installed the provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let dir = tempfile::tempdir().unwrap();
+        let dir = data_dir();
         let now = SystemTime::now();
         let ca = ClusterCa::open_or_create(&dir.path().join("ca"), ID, now).unwrap();
         let certificate = ca.issue(NODE, NodeRole::Manager, DAY, now).unwrap();
@@ -55,7 +62,7 @@ impl Cluster {
 
     /// Restarts the manager from its Raft log.
     pub(crate) async fn restart(mut self) -> Self {
-        let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
+        let dir = std::mem::replace(&mut self.dir, data_dir());
         self.restart_with(dir).await
     }
 
@@ -68,7 +75,7 @@ impl Cluster {
 
     /// Copies the current Raft log and snapshots to a new directory.
     pub(crate) fn copy_disk(&self) -> TempDir {
-        let copy = tempfile::tempdir().unwrap();
+        let copy = data_dir();
         for dir in ["raft/log", "raft/snapshots"] {
             std::fs::create_dir_all(copy.path().join(dir)).unwrap();
             for file in std::fs::read_dir(self.dir.path().join(dir)).unwrap() {
