@@ -46,6 +46,9 @@ pub enum Feature {
     ImageLimits,
     /// Revisions record whether they add ingress ports.
     NewPorts,
+    /// The cluster has a backup policy and an instance, and an operation can pause, back up and
+    /// restore several volumes.
+    ClusterBackups,
 }
 
 impl Feature {
@@ -68,6 +71,7 @@ impl Feature {
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses
             | Self::NewPorts
+            | Self::ClusterBackups
             | Self::ImageLimits => 10,
         };
         protocol >= since

@@ -1425,6 +1425,10 @@ pub struct BackupRepository {
     /// Name of a secret with lines such as AWS_ACCESS_KEY_ID=VALUE. Optional.
     #[prost(string, tag = "3")]
     pub credentials_secret: ::prost::alloc::string::String,
+    /// If set, the repository belongs to the cluster's policy: its password is derived from the recovery
+    /// key and this name, and the secrets are unused. Only managers set it.
+    #[prost(string, tag = "4")]
+    pub key_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupRepository {
     const NAME: &'static str = "BackupRepository";
@@ -1460,6 +1464,19 @@ pub struct BackupPolicy {
     /// Time after which a step of the backup fails. Defaults to 12 hours.
     #[prost(message, optional, tag = "7")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Pause the volume's users while its files are captured. Without `pause`, `stop` and `dump`, the
+    /// files are read while they are in use.
+    #[prost(bool, tag = "8")]
+    pub pause: bool,
+    /// Longest pause or stop. Defaults to 30 seconds.
+    #[prost(message, optional, tag = "9")]
+    pub max_pause: ::core::option::Option<::prost_types::Duration>,
+    /// The command that reads the output of `dump` from its standard input.
+    #[prost(message, optional, tag = "10")]
+    pub load: ::core::option::Option<BackupDump>,
+    /// Exclude the volume from the cluster's policy.
+    #[prost(bool, tag = "11")]
+    pub disabled: bool,
 }
 impl ::prost::Name for BackupPolicy {
     const NAME: &'static str = "BackupPolicy";
@@ -1536,6 +1553,12 @@ pub struct BackupJob {
     /// Whether the restore may produce a dump file, because it creates a volume for that purpose.
     #[prost(bool, tag = "3")]
     pub accept_dump: bool,
+    /// The cluster instance that owns the snapshots of this backup.
+    #[prost(string, tag = "4")]
+    pub instance: ::prost::alloc::string::String,
+    /// Identifies the backup of a cluster or stack that this backup is part of, if any.
+    #[prost(string, tag = "5")]
+    pub run_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
@@ -1545,6 +1568,34 @@ impl ::prost::Name for BackupJob {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BackupJob".into()
+    }
+}
+/// The result of a backup or restore for one volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupResult {
+    #[prost(string, tag = "1")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// Problems that did not prevent the snapshot.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the files were read while in use, although the policy asks for a pause or stop.
+    #[prost(string, tag = "3")]
+    pub inconsistency: ::prost::alloc::string::String,
+    /// Total size of the snapshot's files.
+    #[prost(uint64, tag = "4")]
+    pub size_bytes: u64,
+    /// IDs of the snapshots that the retention rules deleted.
+    #[prost(string, repeated, tag = "5")]
+    pub deleted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for BackupResult {
+    const NAME: &'static str = "BackupResult";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupResult".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupResult".into()
     }
 }
 /// The contents of a repository's secrets. Only sent to the node that runs restic.
@@ -1762,6 +1813,19 @@ pub struct VolumeOperation {
     /// Set for a backup or restore. The outcome of both is a snapshot ID and one warning per line.
     #[prost(message, optional, tag = "11")]
     pub backup: ::core::option::Option<BackupJob>,
+    /// The parameters for each volume of a backup or restore, by name. Takes precedence over `backup`,
+    /// which is all that protocol version 9 has.
+    #[prost(btree_map = "string, message", tag = "12")]
+    pub jobs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupJob,
+    >,
+    /// The result for each volume of a backup or restore, by name.
+    #[prost(btree_map = "string, message", tag = "13")]
+    pub results: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupResult,
+    >,
 }
 impl ::prost::Name for VolumeOperation {
     const NAME: &'static str = "VolumeOperation";
@@ -1793,6 +1857,12 @@ pub struct VolumeStep {
     /// Set for the target of a backup or restore.
     #[prost(message, optional, tag = "5")]
     pub backup_secrets: ::core::option::Option<BackupSecrets>,
+    /// The secrets for each of the operation's `jobs`. Set for its target.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub job_secrets: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupSecrets,
+    >,
 }
 impl ::prost::Name for VolumeStep {
     const NAME: &'static str = "VolumeStep";
@@ -1820,7 +1890,7 @@ impl ::prost::Name for VolumeSteps {
         "/shoal.v1.VolumeSteps".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportVolumeStepRequest {
     #[prost(string, tag = "1")]
     pub operation_id: ::prost::alloc::string::String,
@@ -1831,6 +1901,12 @@ pub struct ReportVolumeStepRequest {
     pub error: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub outcome: ::prost::alloc::string::String,
+    /// The result for each volume of a backup or restore, by name.
+    #[prost(btree_map = "string, message", tag = "5")]
+    pub results: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupResult,
+    >,
 }
 impl ::prost::Name for ReportVolumeStepRequest {
     const NAME: &'static str = "ReportVolumeStepRequest";
