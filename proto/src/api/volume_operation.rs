@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::v1::{VolumeOperation, VolumeOperationKind, VolumePhase};
+use crate::v1::{
+    BackupJob, BackupResult, BackupSecrets, VolumeOperation, VolumeOperationKind, VolumePhase,
+    VolumeStep,
+};
 
 impl VolumeOperation {
     /// Returns whether the operation has neither succeeded nor failed.
@@ -20,6 +23,25 @@ impl VolumeOperation {
         )
     }
 
+    /// Returns the parameters of a backup or restore for one of its volumes.
+    #[must_use]
+    pub fn job(&self, volume: &str) -> Option<&BackupJob> {
+        self.jobs.get(volume).or(self.backup.as_ref())
+    }
+
+    /// Returns the result of a backup or restore for one of its volumes. A backup that has failed
+    /// for some volumes still has results for the others.
+    #[must_use]
+    pub fn result(&self, volume: &str) -> Option<BackupResult> {
+        if !self.results.is_empty() || self.phase() != VolumePhase::Succeeded {
+            return self.results.get(volume).cloned();
+        }
+        // Protocol version 9 has only the outcome.
+        let mut lines = self.outcome.lines().map(str::to_owned);
+        let snapshot_id = lines.next()?;
+        Some(BackupResult { snapshot_id, warnings: lines.collect(), ..BackupResult::default() })
+    }
+
     /// Returns the ID of the node whose step the operation is waiting for, if any.
     #[must_use]
     pub fn acting_node(&self) -> Option<&String> {
@@ -34,11 +56,20 @@ impl VolumeOperation {
     }
 }
 
+impl VolumeStep {
+    /// Returns the secrets of a volume's repository.
+    #[must_use]
+    pub fn secrets(&self, volume: &str) -> Option<&BackupSecrets> {
+        self.job_secrets.get(volume).or(self.backup_secrets.as_ref())
+    }
+}
+
 impl fmt::Display for VolumeOperationKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Unspecified => "operation",
             Self::Move => "move",
+            Self::Copy => "copy",
             Self::Import => "import",
             Self::Restore => "restore",
             Self::Backup | Self::OfflineBackup => "backup",
