@@ -1587,6 +1587,9 @@ pub struct BackupResult {
     /// IDs of the snapshots that the retention rules deleted.
     #[prost(string, repeated, tag = "5")]
     pub deleted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long the volume's users were paused.
+    #[prost(message, optional, tag = "30")]
+    pub pause: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for BackupResult {
     const NAME: &'static str = "BackupResult";
@@ -1826,6 +1829,15 @@ pub struct VolumeOperation {
         ::prost::alloc::string::String,
         BackupResult,
     >,
+    /// Whether an offline backup has its local copy. It is then online again, and uploads that copy.
+    #[prost(bool, tag = "30")]
+    pub captured: bool,
+    /// The original of each volume of a copy, by the new volume's name.
+    #[prost(btree_map = "string, message", tag = "31")]
+    pub originals: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        CopyOriginal,
+    >,
 }
 impl ::prost::Name for VolumeOperation {
     const NAME: &'static str = "VolumeOperation";
@@ -1835,6 +1847,28 @@ impl ::prost::Name for VolumeOperation {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.VolumeOperation".into()
+    }
+}
+/// A volume or host path that an operation copies.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyOriginal {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Identity that the node's copy must have.
+    #[prost(string, tag = "2")]
+    pub copy_id: ::prost::alloc::string::String,
+    /// Only `pause` and `max_pause` are set.
+    #[prost(message, optional, tag = "3")]
+    pub policy: ::core::option::Option<BackupPolicy>,
+}
+impl ::prost::Name for CopyOriginal {
+    const NAME: &'static str = "CopyOriginal";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CopyOriginal".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CopyOriginal".into()
     }
 }
 /// An operation as assigned to its source and its target.
@@ -2074,6 +2108,8 @@ pub enum VolumeOperationKind {
     Backup = 4,
     /// A backup for which the volume's users are stopped.
     OfflineBackup = 5,
+    /// Fills new volumes with the data that other volumes on the same node have at one instant.
+    Copy = 30,
 }
 impl VolumeOperationKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2088,6 +2124,7 @@ impl VolumeOperationKind {
             Self::Restore => "VOLUME_OPERATION_KIND_RESTORE",
             Self::Backup => "VOLUME_OPERATION_KIND_BACKUP",
             Self::OfflineBackup => "VOLUME_OPERATION_KIND_OFFLINE_BACKUP",
+            Self::Copy => "VOLUME_OPERATION_KIND_COPY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2099,6 +2136,7 @@ impl VolumeOperationKind {
             "VOLUME_OPERATION_KIND_RESTORE" => Some(Self::Restore),
             "VOLUME_OPERATION_KIND_BACKUP" => Some(Self::Backup),
             "VOLUME_OPERATION_KIND_OFFLINE_BACKUP" => Some(Self::OfflineBackup),
+            "VOLUME_OPERATION_KIND_COPY" => Some(Self::Copy),
             _ => None,
         }
     }
