@@ -227,6 +227,7 @@ const STACKS: &[Method] = &[
     rpc("RollbackStack", Operator, Leader).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
     rpc("ReleaseReservations", Operator, Leader),
+    rpc("CloneStack", Operator, Leader),
 ];
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
