@@ -12399,6 +12399,9 @@ pub struct StackSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Set if the stack is a clone, which the leader keeps apart from its original. Ignored in requests.
+    #[prost(message, optional, tag = "50")]
+    pub clone_origin: ::core::option::Option<CloneOrigin>,
 }
 impl ::prost::Name for StackSpec {
     const NAME: &'static str = "StackSpec";
@@ -12459,6 +12462,38 @@ impl ::prost::Name for StackReservations {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.StackReservations".into()
+    }
+}
+/// What a clone was made from. It does not change during the life of the clone.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloneOrigin {
+    /// Name of the original stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of the volumes that receive the original's data. No task starts on them before that.
+    #[prost(string, repeated, tag = "2")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The copy of each writable project path, as VOLUME or VOLUME/FILE, by the path on its node.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub paths: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// ID of the node whose host paths a service reads, by full service name.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub nodes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for CloneOrigin {
+    const NAME: &'static str = "CloneOrigin";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CloneOrigin".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CloneOrigin".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -23578,6 +23613,64 @@ impl ::prost::Name for StackNode {
         "/shoal.v1.StackNode".into()
     }
 }
+/// Selects the stack to copy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloneStackRequest {
+    /// Name of the original stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Name of the new stack.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Copy a backup instead of the live data. It is the latest, unless `at` or `backup_id` is set.
+    #[prost(bool, tag = "3")]
+    pub from_backup: bool,
+    /// Copy the latest backup that is not newer than this time.
+    #[prost(message, optional, tag = "4")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Copy the backup with this ID.
+    #[prost(string, tag = "5")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// Start the services once they have their data. By default, they are stopped.
+    #[prost(bool, tag = "6")]
+    pub start: bool,
+}
+impl ::prost::Name for CloneStackRequest {
+    const NAME: &'static str = "CloneStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CloneStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CloneStackRequest".into()
+    }
+}
+/// A new clone, whose data is still being copied.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloneStackResponse {
+    /// The new stack. Its notes list the differences from the original.
+    #[prost(message, optional, tag = "1")]
+    pub deployed: ::core::option::Option<DeployStackResponse>,
+    /// Names of the original's secrets whose values the clone has.
+    #[prost(string, repeated, tag = "2")]
+    pub shared_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IDs of the volume operations that copy the data.
+    #[prost(string, repeated, tag = "3")]
+    pub operation_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time of the backup that is copied. Unset for live data.
+    #[prost(message, optional, tag = "4")]
+    pub backup_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for CloneStackResponse {
+    const NAME: &'static str = "CloneStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CloneStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CloneStackResponse".into()
+    }
+}
 /// What happens to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -23798,6 +23891,21 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
+        pub fn clone_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloneStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::CloneStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/CloneStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -23868,6 +23976,14 @@ pub mod stacks_server {
             request: tonic::Request<super::ReleaseReservationsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReleaseReservationsResponse>,
+            tonic::Status,
+        >;
+        /// Creates an isolated copy of a stack, and starts the operations that copy its data.
+        async fn clone_stack(
+            &self,
+            request: tonic::Request<super::CloneStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloneStackResponse>,
             tonic::Status,
         >;
     }
@@ -24007,6 +24123,13 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/CloneStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::clone_stack(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -24061,6 +24184,8 @@ crate::grpc::wire_message!(GetDeployStateRequest);
 crate::grpc::wire_message!(GetDeployStateResponse);
 crate::grpc::wire_message!(ReleaseReservationsRequest);
 crate::grpc::wire_message!(ReleaseReservationsResponse);
+crate::grpc::wire_message!(CloneStackRequest);
+crate::grpc::wire_message!(CloneStackResponse);
 /// A problem at a position in a project's file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectDiagnostic {
