@@ -63,6 +63,10 @@ pub struct BackupPolicy {
     /// Exclude the volume from the cluster's policy.
     #[prost(bool, tag = "11")]
     pub disabled: bool,
+    /// Cron expression for checks of the repository. Defaults to every seven days if there is a
+    /// `schedule`.
+    #[prost(string, tag = "35")]
+    pub check_schedule: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupPolicy {
     const NAME: &'static str = "BackupPolicy";
@@ -97,7 +101,7 @@ impl ::prost::Name for BackupDump {
     }
 }
 /// The results of a volume's backups.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupStatus {
     /// Start of the last successful backup.
     #[prost(message, optional, tag = "1")]
@@ -116,6 +120,20 @@ pub struct BackupStatus {
     /// The next scheduled backup is the first that is due after this time.
     #[prost(message, optional, tag = "6")]
     pub scheduled_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The history that the current copy continues after a move. Empty if the copy began its own.
+    #[prost(string, tag = "35")]
+    pub history: ::prost::alloc::string::String,
+    /// Whether the history began with a restore.
+    #[prost(bool, tag = "36")]
+    pub restored: bool,
+    /// The last successful backup.
+    #[prost(message, optional, tag = "37")]
+    pub result: ::core::option::Option<BackupResult>,
+    /// Where the last manual backups went, other than the policy's repository. Newest first.
+    #[prost(message, repeated, tag = "38")]
+    pub manual_repositories: ::prost::alloc::vec::Vec<BackupRepository>,
+    #[prost(message, optional, tag = "39")]
+    pub check: ::core::option::Option<BackupCheck>,
 }
 impl ::prost::Name for BackupStatus {
     const NAME: &'static str = "BackupStatus";
@@ -145,6 +163,21 @@ pub struct BackupJob {
     /// Identifies the backup of a cluster or stack that this backup is part of, if any.
     #[prost(string, tag = "5")]
     pub run_id: ::prost::alloc::string::String,
+    /// The history of the data: the identity of the copy with which it began. A move continues it.
+    #[prost(string, tag = "35")]
+    pub history: ::prost::alloc::string::String,
+    /// Whether the history began with a restore.
+    #[prost(bool, tag = "36")]
+    pub restored: bool,
+    /// The retention rules count the snapshots of each group separately.
+    #[prost(string, tag = "37")]
+    pub retention_group: ::prost::alloc::string::String,
+    /// The retention rules keep the snapshots with one of these run IDs.
+    #[prost(string, repeated, tag = "38")]
+    pub keep_runs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the repository is not that of the volume's policy.
+    #[prost(bool, tag = "39")]
+    pub manual: bool,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
@@ -297,7 +330,7 @@ impl ::prost::Name for ReadSnapshotsRequest {
         "/shoal.v1.ReadSnapshotsRequest".into()
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeSnapshot {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -309,6 +342,33 @@ pub struct VolumeSnapshot {
     /// Name of the node that created it.
     #[prost(string, tag = "4")]
     pub node: ::prost::alloc::string::String,
+    /// The cluster instance that created it. Empty for a snapshot of Shoal 0.1.
+    #[prost(string, tag = "5")]
+    pub instance: ::prost::alloc::string::String,
+    /// See BackupJob for these four fields.
+    #[prost(string, tag = "6")]
+    pub history: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub restored: bool,
+    #[prost(string, tag = "8")]
+    pub run_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub retention_group: ::prost::alloc::string::String,
+    /// Total size of the files, if known.
+    #[prost(uint64, optional, tag = "10")]
+    pub size_bytes: ::core::option::Option<u64>,
+    /// Whether the files were read while in use, although the policy asks for a pause or stop.
+    #[prost(bool, tag = "11")]
+    pub inconsistent: bool,
+    /// Further tags of the form KEY=VALUE.
+    #[prost(btree_map = "string, string", tag = "12")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Set if a manual backup put the snapshot outside the volume's default repository.
+    #[prost(message, optional, tag = "13")]
+    pub repository: ::core::option::Option<BackupRepository>,
 }
 impl ::prost::Name for VolumeSnapshot {
     const NAME: &'static str = "VolumeSnapshot";
@@ -325,6 +385,15 @@ pub struct VolumeSnapshots {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub snapshots: ::prost::alloc::vec::Vec<VolumeSnapshot>,
+    /// The instance of this cluster. Only managers set this field and the following fields.
+    #[prost(string, tag = "2")]
+    pub instance: ::prost::alloc::string::String,
+    /// The history of the volume's current copy, if it has a copy.
+    #[prost(string, tag = "3")]
+    pub history: ::prost::alloc::string::String,
+    /// Why repositories of manual backups could not be read.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for VolumeSnapshots {
     const NAME: &'static str = "VolumeSnapshots";
@@ -334,6 +403,165 @@ impl ::prost::Name for VolumeSnapshots {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.VolumeSnapshots".into()
+    }
+}
+/// The results of a repository's checks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupCheck {
+    /// End of the last check that could read the repository.
+    #[prost(message, optional, tag = "1")]
+    pub checked_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The damage that this check found. Empty if it found none.
+    #[prost(string, tag = "2")]
+    pub damage: ::prost::alloc::string::String,
+    /// Why the last attempt could not read the repository.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// The next scheduled check is the first that is due after this time.
+    #[prost(message, optional, tag = "4")]
+    pub scheduled_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for BackupCheck {
+    const NAME: &'static str = "BackupCheck";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupCheck".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupCheck".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupChecksRequest {}
+impl ::prost::Name for ListBackupChecksRequest {
+    const NAME: &'static str = "ListBackupChecksRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupChecksRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupChecksRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupChecksResponse {
+    /// The repositories that have backups, by volume name or "_cluster".
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub checks: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        BackupCheck,
+    >,
+}
+impl ::prost::Name for ListBackupChecksResponse {
+    const NAME: &'static str = "ListBackupChecksResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupChecksResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupChecksResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckBackupsRequest {
+    /// The repository. The volume name "_cluster" selects that of the cluster state.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<BackupSource>,
+    /// Read all data instead of a sample.
+    #[prost(bool, tag = "2")]
+    pub read_all: bool,
+}
+impl ::prost::Name for CheckBackupsRequest {
+    const NAME: &'static str = "CheckBackupsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckBackupsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckBackupsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRepositoryRequest {
+    #[prost(message, optional, tag = "1")]
+    pub repository: ::core::option::Option<ReadSnapshotsRequest>,
+    /// Read all data instead of a sample.
+    #[prost(bool, tag = "2")]
+    pub read_all: bool,
+}
+impl ::prost::Name for CheckRepositoryRequest {
+    const NAME: &'static str = "CheckRepositoryRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckRepositoryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckRepositoryRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRepositoryResponse {
+    /// Empty if the check found no damage.
+    #[prost(string, tag = "1")]
+    pub damage: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CheckRepositoryResponse {
+    const NAME: &'static str = "CheckRepositoryResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckRepositoryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckRepositoryResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetSnapshotsRequest {
+    /// The repository. The volume name "_cluster" selects that of the cluster state.
+    #[prost(message, optional, tag = "1")]
+    pub source: ::core::option::Option<BackupSource>,
+    /// Full snapshot IDs.
+    #[prost(string, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ForgetSnapshotsRequest {
+    const NAME: &'static str = "ForgetSnapshotsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ForgetSnapshotsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ForgetSnapshotsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteSnapshotsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub repository: ::core::option::Option<ReadSnapshotsRequest>,
+    /// Full snapshot IDs.
+    #[prost(string, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for DeleteSnapshotsRequest {
+    const NAME: &'static str = "DeleteSnapshotsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeleteSnapshotsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeleteSnapshotsRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteSnapshotsResponse {}
+impl ::prost::Name for DeleteSnapshotsResponse {
+    const NAME: &'static str = "DeleteSnapshotsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DeleteSnapshotsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DeleteSnapshotsResponse".into()
     }
 }
 /// The stored form of the policy. It never leaves the managers.
@@ -943,7 +1171,7 @@ impl ::prost::Name for Meta {
 /// The object that an alert concerns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlertSubject {
-    /// Object type: "node", "stack", "service", "volume" or "certificate".
+    /// Object type: "cluster", "node", "stack", "service", "volume" or "certificate".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// ID of the object.
@@ -1621,7 +1849,7 @@ pub enum AlertCondition {
     DeployFailed = 9,
     /// The latest run of a job failed.
     JobFailed = 10,
-    /// The latest backup of a volume failed.
+    /// The latest backup of a volume or of the cluster failed.
     BackupFailed = 11,
     /// An ingress certificate cannot be issued or renewed.
     CertificateFailed = 12,
@@ -1637,10 +1865,16 @@ pub enum AlertCondition {
     ServiceDown = 17,
     /// A node cannot write to its data directory.
     DiskFull = 18,
-    /// A backup has been running for longer than the interval of its schedule.
+    /// A scheduled backup has not started, or has run for longer than the interval of its schedule.
     BackupOverdue = 19,
     /// A backup, move, restore or import has kept a volume's services stopped for too long.
     VolumeOperationSlow = 20,
+    /// The latest snapshot of a volume was taken without the pause or stop that its policy asks for.
+    BackupInconsistent = 35,
+    /// A check has found damage in a backup repository.
+    BackupDamaged = 36,
+    /// A backup repository could not be read for its check.
+    BackupCheckFailed = 37,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1670,6 +1904,9 @@ impl AlertCondition {
             Self::DiskFull => "ALERT_CONDITION_DISK_FULL",
             Self::BackupOverdue => "ALERT_CONDITION_BACKUP_OVERDUE",
             Self::VolumeOperationSlow => "ALERT_CONDITION_VOLUME_OPERATION_SLOW",
+            Self::BackupInconsistent => "ALERT_CONDITION_BACKUP_INCONSISTENT",
+            Self::BackupDamaged => "ALERT_CONDITION_BACKUP_DAMAGED",
+            Self::BackupCheckFailed => "ALERT_CONDITION_BACKUP_CHECK_FAILED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1696,6 +1933,9 @@ impl AlertCondition {
             "ALERT_CONDITION_DISK_FULL" => Some(Self::DiskFull),
             "ALERT_CONDITION_BACKUP_OVERDUE" => Some(Self::BackupOverdue),
             "ALERT_CONDITION_VOLUME_OPERATION_SLOW" => Some(Self::VolumeOperationSlow),
+            "ALERT_CONDITION_BACKUP_INCONSISTENT" => Some(Self::BackupInconsistent),
+            "ALERT_CONDITION_BACKUP_DAMAGED" => Some(Self::BackupDamaged),
+            "ALERT_CONDITION_BACKUP_CHECK_FAILED" => Some(Self::BackupCheckFailed),
             _ => None,
         }
     }
@@ -15541,6 +15781,51 @@ pub mod control_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Deletes snapshots, whichever cluster created them.
+        pub fn forget_snapshots(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetSnapshotsRequest>,
+        ) -> crate::grpc::Reply<'_, super::DeleteSnapshotsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/ForgetSnapshots",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the backup repositories with the results of their last checks.
+        pub fn list_backup_checks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupChecksRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListBackupChecksResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/ListBackupChecks",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Checks a backup repository for damage, and records the result.
+        pub fn check_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckBackupsRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckRepositoryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Control/CheckBackups",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Starts restoring a snapshot into a new copy of a volume.
         pub fn restore_volume(
             &mut self,
@@ -15986,6 +16271,30 @@ pub mod control_server {
             &self,
             request: tonic::Request<super::BackupSource>,
         ) -> std::result::Result<tonic::Response<super::VolumeSnapshots>, tonic::Status>;
+        /// Deletes snapshots, whichever cluster created them.
+        async fn forget_snapshots(
+            &self,
+            request: tonic::Request<super::ForgetSnapshotsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSnapshotsResponse>,
+            tonic::Status,
+        >;
+        /// Lists the backup repositories with the results of their last checks.
+        async fn list_backup_checks(
+            &self,
+            request: tonic::Request<super::ListBackupChecksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupChecksResponse>,
+            tonic::Status,
+        >;
+        /// Checks a backup repository for damage, and records the result.
+        async fn check_backups(
+            &self,
+            request: tonic::Request<super::CheckBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRepositoryResponse>,
+            tonic::Status,
+        >;
         /// Starts restoring a snapshot into a new copy of a volume.
         async fn restore_volume(
             &self,
@@ -16427,6 +16736,27 @@ pub mod control_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Control/ForgetSnapshots" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::forget_snapshots(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/ListBackupChecks" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_backup_checks(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Control/CheckBackups" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_backups(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Control/RestoreVolume" => {
                     call.with_message(
                         inner,
@@ -16567,6 +16897,12 @@ crate::grpc::wire_message!(VolumeOperationRequest);
 crate::grpc::wire_message!(BackUpVolumeRequest);
 crate::grpc::wire_message!(BackupSource);
 crate::grpc::wire_message!(VolumeSnapshots);
+crate::grpc::wire_message!(ForgetSnapshotsRequest);
+crate::grpc::wire_message!(DeleteSnapshotsResponse);
+crate::grpc::wire_message!(ListBackupChecksRequest);
+crate::grpc::wire_message!(ListBackupChecksResponse);
+crate::grpc::wire_message!(CheckBackupsRequest);
+crate::grpc::wire_message!(CheckRepositoryResponse);
 crate::grpc::wire_message!(RestoreVolumeRequest);
 /// Generated client implementations.
 pub mod lock_client {
@@ -18071,6 +18407,36 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Deletes snapshots from a restic repository, for Control.ForgetSnapshots.
+        pub fn delete_snapshots(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteSnapshotsRequest>,
+        ) -> crate::grpc::Reply<'_, super::DeleteSnapshotsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/DeleteSnapshots",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Checks a restic repository without changing it, for Control.CheckBackups.
+        pub fn check_repository(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRepositoryRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckRepositoryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Volumes/CheckRepository",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -18168,6 +18534,22 @@ pub mod volumes_server {
             &self,
             request: tonic::Request<super::ReadSnapshotsRequest>,
         ) -> std::result::Result<tonic::Response<super::VolumeSnapshots>, tonic::Status>;
+        /// Deletes snapshots from a restic repository, for Control.ForgetSnapshots.
+        async fn delete_snapshots(
+            &self,
+            request: tonic::Request<super::DeleteSnapshotsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteSnapshotsResponse>,
+            tonic::Status,
+        >;
+        /// Checks a restic repository without changing it, for Control.CheckBackups.
+        async fn check_repository(
+            &self,
+            request: tonic::Request<super::CheckRepositoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRepositoryResponse>,
+            tonic::Status,
+        >;
     }
     /// Manages the volumes of one node.
     #[derive(Debug)]
@@ -18333,6 +18715,20 @@ pub mod volumes_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Volumes/DeleteSnapshots" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::delete_snapshots(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Volumes/CheckRepository" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_repository(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -18389,6 +18785,8 @@ crate::grpc::wire_message!(ExportVolumeRequest);
 crate::grpc::wire_message!(ImportVolumeResponse);
 crate::grpc::wire_message!(VolumeProgress);
 crate::grpc::wire_message!(ReadSnapshotsRequest);
+crate::grpc::wire_message!(DeleteSnapshotsRequest);
+crate::grpc::wire_message!(CheckRepositoryRequest);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerRestartPolicy {
     #[prost(enumeration = "ContainerRestart", tag = "1")]
@@ -27244,6 +27642,9 @@ pub struct ClusterState {
     /// Silences, oldest first. Expired silences are dropped when another is added.
     #[prost(message, repeated, tag = "32")]
     pub silences: ::prost::alloc::vec::Vec<Silence>,
+    /// The checks of the repository with the backups of the cluster state.
+    #[prost(message, optional, tag = "35")]
+    pub backup_check: ::core::option::Option<BackupCheck>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";
