@@ -2634,6 +2634,9 @@ pub struct VolumeOperation {
     /// Cluster epoch in which the operation started.
     #[prost(uint64, tag = "10")]
     pub epoch: u64,
+    /// Operations with the same batch ID pass their phases together, and all or none of them commit.
+    #[prost(string, tag = "45")]
+    pub batch: ::prost::alloc::string::String,
     /// Set for a backup or restore. The outcome of both is a snapshot ID and one warning per line.
     #[prost(message, optional, tag = "11")]
     pub backup: ::core::option::Option<BackupJob>,
@@ -2709,6 +2712,12 @@ pub struct VolumeStep {
     /// Images of the volumes' users, which the target of a move pulls before they stop.
     #[prost(string, repeated, tag = "4")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// An encoded DumpLoader for each volume whose policy has `load`. Set for the target of a restore.
+    #[prost(btree_map = "string, bytes", tag = "45")]
+    pub loaders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
     /// Set for the target of a backup or restore.
     #[prost(message, optional, tag = "5")]
     pub backup_secrets: ::core::option::Option<BackupSecrets>,
@@ -23499,6 +23508,265 @@ impl ::prost::Name for ProxyUpdate {
         "/shoal.v1.ProxyUpdate".into()
     }
 }
+/// Selects a backup of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreStackRequest {
+    /// Stack name. The stack may have been removed.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Use the newest backup that is not later than this time. Defaults to the latest backup.
+    #[prost(message, optional, tag = "2")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Backup ID or unique prefix, instead of `at`.
+    #[prost(string, tag = "3")]
+    pub backup: ::prost::alloc::string::String,
+    /// The node that receives the volumes whose node is down or was removed. Chosen if empty.
+    #[prost(string, tag = "4")]
+    pub node: ::prost::alloc::string::String,
+    /// Describe the restore, and change nothing.
+    #[prost(bool, tag = "5")]
+    pub dry_run: bool,
+}
+impl ::prost::Name for RestoreStackRequest {
+    const NAME: &'static str = "RestoreStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreStackRequest".into()
+    }
+}
+/// Selects the latest restore of a stack.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetStackRestoreRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetStackRestoreRequest {
+    const NAME: &'static str = "GetStackRestoreRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRestoreRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRestoreRequest".into()
+    }
+}
+/// A restore of a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestore {
+    /// The restore's ID, which is also the batch of its volume operations.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Stack name.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The progress or the result.
+    #[prost(enumeration = "StackRestoreState", tag = "3")]
+    pub state: i32,
+    /// ID of the backup. Empty if the cluster has no backup policy.
+    #[prost(string, tag = "4")]
+    pub backup: ::prost::alloc::string::String,
+    /// Time of the backup.
+    #[prost(message, optional, tag = "5")]
+    pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The stack's revision in the backup, or 0 if only data is restored.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+    /// The volumes that receive data.
+    #[prost(message, repeated, tag = "7")]
+    pub volumes: ::prost::alloc::vec::Vec<RestoredVolume>,
+    /// What is not restored, and other effects that the user may not expect.
+    #[prost(string, repeated, tag = "8")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the restore failed.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// Number of the rollout that starts the services. Set by the commit.
+    #[prost(uint64, tag = "10")]
+    pub rollout: u64,
+    /// The changes to the stack's services, secrets and configs, in one line.
+    #[prost(string, tag = "11")]
+    pub changes: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StackRestore {
+    const NAME: &'static str = "StackRestore";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestore".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestore".into()
+    }
+}
+/// A volume in a stack's restore.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredVolume {
+    /// Volume name or host path.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// ID of the snapshot.
+    #[prost(string, tag = "2")]
+    pub snapshot: ::prost::alloc::string::String,
+    /// Name of the node that receives the data.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// ID of the volume's operation.
+    #[prost(string, tag = "4")]
+    pub operation_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RestoredVolume {
+    const NAME: &'static str = "RestoredVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoredVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoredVolume".into()
+    }
+}
+/// The latest restore of a stack, as the managers store it. It never leaves them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestoreRecord {
+    /// Version and timestamps.
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    /// The part that clients see.
+    #[prost(message, optional, tag = "2")]
+    pub restore: ::core::option::Option<StackRestore>,
+    /// Unset once the restore has ended.
+    #[prost(message, optional, tag = "3")]
+    pub plan: ::core::option::Option<StackRestorePlan>,
+}
+impl ::prost::Name for StackRestoreRecord {
+    const NAME: &'static str = "StackRestoreRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestoreRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestoreRecord".into()
+    }
+}
+/// What the leader needs to complete or abandon a stack's restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StackRestorePlan {
+    /// The stack to deploy, with the data of its payloads. Unset if only data is restored.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<StackSpec>,
+    /// Full names of the services in `spec` that its compose files do not have.
+    #[prost(string, repeated, tag = "2")]
+    pub undeclared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The compose source of `spec`.
+    #[prost(message, optional, tag = "3")]
+    pub source: ::core::option::Option<StackSource>,
+    /// The requesting user.
+    #[prost(message, optional, tag = "4")]
+    pub author: ::core::option::Option<Author>,
+    /// The user's permissions. Unset for an admin.
+    #[prost(message, optional, tag = "5")]
+    pub access: ::core::option::Option<Access>,
+    /// ID of the stack when the restore started. Empty if it did not exist.
+    #[prost(string, tag = "6")]
+    pub stack_id: ::prost::alloc::string::String,
+    /// Revision of the stack when the restore started.
+    #[prost(uint64, tag = "7")]
+    pub stack_revision: u64,
+    /// Cluster epoch in which the restore started.
+    #[prost(uint64, tag = "8")]
+    pub epoch: u64,
+    /// IDs of the services that the restore has stopped.
+    #[prost(string, repeated, tag = "9")]
+    pub stopped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The containers that load dumps, by volume name.
+    #[prost(btree_map = "string, message", tag = "10")]
+    pub loaders: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        DumpLoader,
+    >,
+    /// The registry logins of the services, by full service name.
+    #[prost(btree_map = "string, bytes", tag = "11")]
+    pub logins: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+}
+impl ::prost::Name for StackRestorePlan {
+    const NAME: &'static str = "StackRestorePlan";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackRestorePlan".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackRestorePlan".into()
+    }
+}
+/// The temporary container in which a node loads a dump.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DumpLoader {
+    /// A task of the database's service, without an ID. Its claims name the volumes of its mounts.
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<Task>,
+    /// The task's secrets, configs and project files.
+    #[prost(message, repeated, tag = "2")]
+    pub payloads: ::prost::alloc::vec::Vec<Payload>,
+    /// The service's registry login, if it has one.
+    #[prost(message, optional, tag = "3")]
+    pub login: ::core::option::Option<Payload>,
+}
+impl ::prost::Name for DumpLoader {
+    const NAME: &'static str = "DumpLoader";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.DumpLoader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.DumpLoader".into()
+    }
+}
+/// The progress of a stack's restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StackRestoreState {
+    /// The result of a dry run.
+    Unspecified = 0,
+    /// The nodes download the snapshots and load the dumps while the services run.
+    Downloading = 1,
+    /// The services stop.
+    Stopping = 2,
+    /// The restored data and revision are current, and the stack's rollout starts the services.
+    Committed = 3,
+    /// The restore was abandoned. The stack has its previous data and revision.
+    Failed = 4,
+}
+impl StackRestoreState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STACK_RESTORE_STATE_UNSPECIFIED",
+            Self::Downloading => "STACK_RESTORE_STATE_DOWNLOADING",
+            Self::Stopping => "STACK_RESTORE_STATE_STOPPING",
+            Self::Committed => "STACK_RESTORE_STATE_COMMITTED",
+            Self::Failed => "STACK_RESTORE_STATE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STACK_RESTORE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "STACK_RESTORE_STATE_DOWNLOADING" => Some(Self::Downloading),
+            "STACK_RESTORE_STATE_STOPPING" => Some(Self::Stopping),
+            "STACK_RESTORE_STATE_COMMITTED" => Some(Self::Committed),
+            "STACK_RESTORE_STATE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
 /// Selects entries of `Stack.reserved`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseReservationsRequest {
@@ -24259,6 +24527,37 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
+        /// copies. Does not wait for the result.
+        pub fn restore_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::StackRestore>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/RestoreStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the running or most recent restore of a stack.
+        pub fn get_stack_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetStackRestoreRequest>,
+        ) -> crate::grpc::Reply<'_, super::StackRestore>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/GetStackRestore",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
         pub fn get_deploy_state(
             &mut self,
@@ -24360,6 +24659,17 @@ pub mod stacks_server {
             tonic::Response<super::RollbackStackResponse>,
             tonic::Status,
         >;
+        /// Starts returning a stack's revision, images and data to a backup. Replaced data is kept as stale
+        /// copies. Does not wait for the result.
+        async fn restore_stack(
+            &self,
+            request: tonic::Request<super::RestoreStackRequest>,
+        ) -> std::result::Result<tonic::Response<super::StackRestore>, tonic::Status>;
+        /// Returns the running or most recent restore of a stack.
+        async fn get_stack_restore(
+            &self,
+            request: tonic::Request<super::GetStackRestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::StackRestore>, tonic::Status>;
         /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
         async fn get_deploy_state(
             &self,
@@ -24507,6 +24817,20 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/RestoreStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_stack(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.Stacks/GetStackRestore" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_stack_restore(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Stacks/GetDeployState" => {
                     call.with_message(
                         inner,
@@ -24578,6 +24902,9 @@ crate::grpc::wire_message!(PlanStackRequest);
 crate::grpc::wire_message!(PlanStackResponse);
 crate::grpc::wire_message!(RollbackStackRequest);
 crate::grpc::wire_message!(RollbackStackResponse);
+crate::grpc::wire_message!(RestoreStackRequest);
+crate::grpc::wire_message!(StackRestore);
+crate::grpc::wire_message!(GetStackRestoreRequest);
 crate::grpc::wire_message!(GetDeployStateRequest);
 crate::grpc::wire_message!(GetDeployStateResponse);
 crate::grpc::wire_message!(ReleaseReservationsRequest);
@@ -27384,7 +27711,7 @@ crate::grpc::wire_message!(ReportVolumeStepResponse);
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 14, 15, 30, 31"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 14, 15, 30, 31"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -27418,6 +27745,8 @@ pub mod object {
         StackRevision(super::StackRevision),
         #[prost(message, tag = "10")]
         Volume(super::ClusterVolume),
+        #[prost(message, tag = "45")]
+        Restore(super::StackRestoreRecord),
         #[prost(message, tag = "14")]
         Alert(super::Alert),
         #[prost(message, tag = "15")]
@@ -28081,6 +28410,7 @@ pub enum ObjectKind {
     Revision = 9,
     StackRevision = 13,
     Volume = 10,
+    Restore = 45,
     Alert = 14,
     Notifier = 15,
     PastAlert = 30,
@@ -28107,6 +28437,7 @@ impl ObjectKind {
             Self::Revision => "OBJECT_KIND_REVISION",
             Self::StackRevision => "OBJECT_KIND_STACK_REVISION",
             Self::Volume => "OBJECT_KIND_VOLUME",
+            Self::Restore => "OBJECT_KIND_RESTORE",
             Self::Alert => "OBJECT_KIND_ALERT",
             Self::Notifier => "OBJECT_KIND_NOTIFIER",
             Self::PastAlert => "OBJECT_KIND_PAST_ALERT",
@@ -28130,6 +28461,7 @@ impl ObjectKind {
             "OBJECT_KIND_REVISION" => Some(Self::Revision),
             "OBJECT_KIND_STACK_REVISION" => Some(Self::StackRevision),
             "OBJECT_KIND_VOLUME" => Some(Self::Volume),
+            "OBJECT_KIND_RESTORE" => Some(Self::Restore),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),
             "OBJECT_KIND_NOTIFIER" => Some(Self::Notifier),
             "OBJECT_KIND_PAST_ALERT" => Some(Self::PastAlert),
