@@ -32,6 +32,7 @@ lint:
     # These services deliberately share messages, such as ContainerRequest and LogEntry.
     RPC_REQUEST_RESPONSE_UNIQUE: &shared_messages
       - proto/shoal/v1/build.proto
+      - proto/shoal/v1/cluster_repository.proto
       - proto/shoal/v1/container.proto
       - proto/shoal/v1/control.proto
       - proto/shoal/v1/node.proto

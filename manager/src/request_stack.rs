@@ -64,6 +64,7 @@ fn finder(method: &Method) -> Option<Finder> {
         (_, "PlanStack") => |_, message| nested_target(&Wrapper::decode(message).ok()?.inner).ok(),
         (_, "GetStack" | "RemoveStack" | "RollbackStack" | "ReleaseReservations")
         | (_, "ListStackRevisions" | "GetStackRevision" | "GetDeployState")
+        | (_, "StartBackupRun" | "ListBackups")
         | (_, "ValidateProject" | "PlanProject" | "DeployProject")
         | (_, "ListServices" | "ListRoutes" | "CloneStack" | "SetStackRunState") => {
             |_, message| target(message).ok()

@@ -32,8 +32,8 @@ pub const MAX_PROBED_PEERS: usize = 16;
 
 pub use api::error_info::StatusExt;
 pub use api::id::{
-    AlertId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId,
-    ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
+    AlertId, BackupId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId,
+    PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId, docker_id, native_id,
 };
 pub use prost_types::{Duration as ProtoDuration, Timestamp};
 pub use protocol::{Feature, OLDEST_DATA_VERSION, PROTOCOL_VERSION, stable_hash};

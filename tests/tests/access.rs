@@ -44,6 +44,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             "NodeCa",
             "Dispatcher",
             "Raft",
+            "BackupRuns",
             "Alerts",
             "Ingress",
             "Secrets",
@@ -60,7 +61,8 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Blobs" | "Dispatcher" | "VolumeTransfer" => {
             !claims_user && matches!(client, Peer::Worker | Peer::Manager)
         }
-        "Audit" | "Raft" => !claims_user && client == Peer::Manager,
+        "BackupRuns" => client == Peer::Manager,
+        "Audit" | "Raft" | "StateBackups" => !claims_user && client == Peer::Manager,
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager
         }

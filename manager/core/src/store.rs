@@ -9,6 +9,7 @@
 
 mod alert;
 mod archive;
+mod backup_run;
 mod certificate;
 mod change;
 mod convert;
@@ -37,6 +38,7 @@ use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, StackId,
 
 pub use alert::{Alert, Notifier};
 pub use archive::{JobRun, PastAlert};
+pub use backup_run::BackupRun;
 pub use certificate::Certificate;
 pub use change::{Change, Changes, Conflict, Event, Observation, Stamped};
 pub use convert::ConvertError;

@@ -133,6 +133,8 @@ ids! {
     TokenId
     /// ID of one occurrence of an alert.
     AlertId
+    /// ID of a backup of the cluster or a stack.
+    BackupId
     /// ID of a destination for alerts.
     NotifierId
     /// ID of one version of a payload, such as a secret or config.

@@ -2571,6 +2571,641 @@ crate::grpc::wire_message!(ListAlertsRequest);
 crate::grpc::wire_message!(ListAlertsResponse);
 crate::grpc::wire_message!(ListJobRunsRequest);
 crate::grpc::wire_message!(ListJobRunsResponse);
+/// Selects what to back up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartBackupRunRequest {
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StartBackupRunRequest {
+    const NAME: &'static str = "StartBackupRunRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartBackupRunRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartBackupRunRequest".into()
+    }
+}
+/// Response of BackupRuns.StartBackupRun.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartBackupRunResponse {
+    /// The run's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StartBackupRunResponse {
+    const NAME: &'static str = "StartBackupRunResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartBackupRunResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartBackupRunResponse".into()
+    }
+}
+/// Selects a backup run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetBackupRunRequest {
+    /// The run's full ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GetBackupRunRequest {
+    const NAME: &'static str = "GetBackupRunRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetBackupRunRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetBackupRunRequest".into()
+    }
+}
+/// Response of BackupRuns.GetBackupRun.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetBackupRunResponse {
+    /// The run.
+    #[prost(message, optional, tag = "1")]
+    pub run: ::core::option::Option<BackupRun>,
+}
+impl ::prost::Name for GetBackupRunResponse {
+    const NAME: &'static str = "GetBackupRunResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetBackupRunResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetBackupRunResponse".into()
+    }
+}
+/// Selects the backups to list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListBackupsRequest {
+    /// List only the backups that contain this stack, which need not exist any more.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListBackupsRequest {
+    const NAME: &'static str = "ListBackupsRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupsRequest".into()
+    }
+}
+/// A list of backups.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListBackupsResponse {
+    /// The backups in the repository, oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<BackupSummary>,
+    /// The runs that have not ended, without their volumes.
+    #[prost(message, repeated, tag = "2")]
+    pub running: ::prost::alloc::vec::Vec<BackupRun>,
+}
+impl ::prost::Name for ListBackupsResponse {
+    const NAME: &'static str = "ListBackupsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ListBackupsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ListBackupsResponse".into()
+    }
+}
+/// The progress or result of a backup of the cluster or a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRun {
+    /// The run's ID, which is also the ID of the backup.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "2")]
+    pub stack: ::prost::alloc::string::String,
+    /// The current phase.
+    #[prost(enumeration = "BackupRunPhase", tag = "3")]
+    pub phase: i32,
+    /// Whether the cluster's schedule started the run.
+    #[prost(bool, tag = "4")]
+    pub scheduled: bool,
+    /// The cluster instance that started the run.
+    #[prost(string, tag = "5")]
+    pub instance: ::prost::alloc::string::String,
+    /// When the run was requested.
+    #[prost(message, optional, tag = "6")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// When the run succeeded or failed.
+    #[prost(message, optional, tag = "7")]
+    pub ended_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The volumes that a policy covers.
+    #[prost(message, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<BackupRunVolume>,
+    /// Why the run failed.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// What the backup does not cover.
+    #[prost(string, repeated, tag = "10")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The snapshot of the state and the images. Unset without a cluster policy.
+    #[prost(message, optional, tag = "11")]
+    pub saved: ::core::option::Option<SavedState>,
+}
+impl ::prost::Name for BackupRun {
+    const NAME: &'static str = "BackupRun";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRun".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRun".into()
+    }
+}
+/// The part of a backup run that concerns one volume.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRunVolume {
+    /// ID of the volume's record.
+    #[prost(string, tag = "1")]
+    pub volume_id: ::prost::alloc::string::String,
+    /// Volume name or host path.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The revision of each stack that used the volume when its backup started, by stack name.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub revisions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The operation that backs up the volume. Empty until it starts.
+    #[prost(string, tag = "4")]
+    pub operation_id: ::prost::alloc::string::String,
+    /// Set once the volume has been backed up.
+    #[prost(message, optional, tag = "5")]
+    pub result: ::core::option::Option<BackupResult>,
+    /// Why the volume was not backed up.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    /// Whether the run leaves the volume to its own schedule.
+    #[prost(bool, tag = "7")]
+    pub skipped: bool,
+    /// When the operation started.
+    #[prost(message, optional, tag = "8")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Name of the volume's node.
+    #[prost(string, tag = "9")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BackupRunVolume {
+    const NAME: &'static str = "BackupRunVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRunVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRunVolume".into()
+    }
+}
+/// The result of saving the cluster state and the images.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SavedState {
+    /// The snapshot. `deleted` lists the IDs of backups.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<BackupResult>,
+    /// The images in the snapshot.
+    #[prost(string, repeated, tag = "2")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The reason for each image that could not be saved, by image.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub missing_images: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// IDs of all backups of this cluster instance that the repository still has.
+    #[prost(string, repeated, tag = "4")]
+    pub retained: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SavedState {
+    const NAME: &'static str = "SavedState";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SavedState".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SavedState".into()
+    }
+}
+/// A backup of the cluster or a stack, as the repository lists it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSummary {
+    /// The backup's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// ID of the restic snapshot with the state and the images.
+    #[prost(string, tag = "2")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// When the state was saved, which is after all volumes.
+    #[prost(message, optional, tag = "3")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Stack name. Empty for the whole cluster.
+    #[prost(string, tag = "4")]
+    pub stack: ::prost::alloc::string::String,
+    /// The cluster instance that owns the backup.
+    #[prost(string, tag = "5")]
+    pub instance: ::prost::alloc::string::String,
+    /// The stacks in the backup.
+    #[prost(string, repeated, tag = "6")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stacks of which a volume or an image is missing.
+    #[prost(string, repeated, tag = "7")]
+    pub incomplete_stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether any volume or image is missing.
+    #[prost(bool, tag = "8")]
+    pub incomplete: bool,
+    /// Total size of the state, the images and the volumes, before deduplication.
+    #[prost(uint64, tag = "9")]
+    pub size_bytes: u64,
+    /// Number of volumes that were backed up.
+    #[prost(uint32, tag = "10")]
+    pub volumes: u32,
+    /// Whether another cluster instance owns the backup.
+    #[prost(bool, tag = "11")]
+    pub foreign: bool,
+}
+impl ::prost::Name for BackupSummary {
+    const NAME: &'static str = "BackupSummary";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupSummary".into()
+    }
+}
+/// The phases of a backup run, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupRunPhase {
+    Unspecified = 0,
+    /// The run waits for an earlier run of the same stack, or of the cluster.
+    Queued = 1,
+    /// The nodes back up the volumes.
+    Volumes = 2,
+    /// The leader saves the cluster state and the images.
+    State = 3,
+    Succeeded = 4,
+    /// At least one part has failed. The other parts can be restored if `saved` is set.
+    Failed = 5,
+}
+impl BackupRunPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_RUN_PHASE_UNSPECIFIED",
+            Self::Queued => "BACKUP_RUN_PHASE_QUEUED",
+            Self::Volumes => "BACKUP_RUN_PHASE_VOLUMES",
+            Self::State => "BACKUP_RUN_PHASE_STATE",
+            Self::Succeeded => "BACKUP_RUN_PHASE_SUCCEEDED",
+            Self::Failed => "BACKUP_RUN_PHASE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_RUN_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_RUN_PHASE_QUEUED" => Some(Self::Queued),
+            "BACKUP_RUN_PHASE_VOLUMES" => Some(Self::Volumes),
+            "BACKUP_RUN_PHASE_STATE" => Some(Self::State),
+            "BACKUP_RUN_PHASE_SUCCEEDED" => Some(Self::Succeeded),
+            "BACKUP_RUN_PHASE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod backup_runs_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Starts and lists backups of the cluster and of stacks.
+    #[derive(Debug, Clone)]
+    pub struct BackupRunsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupRunsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupRunsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupRunsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Starts a backup, which continues if the client disconnects or the leader changes.
+        pub fn start_backup_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartBackupRunRequest>,
+        ) -> crate::grpc::Reply<'_, super::StartBackupRunResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/StartBackupRun",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the progress or the result of a recent backup.
+        pub fn get_backup_run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetBackupRunRequest>,
+        ) -> crate::grpc::Reply<'_, super::GetBackupRunResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/GetBackupRun",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the backups in the repository of the cluster's policy.
+        pub fn list_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListBackupsRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListBackupsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.BackupRuns/ListBackups",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backup_runs_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupRunsServer.
+    #[async_trait]
+    pub trait BackupRuns: std::marker::Send + std::marker::Sync + 'static {
+        /// Starts a backup, which continues if the client disconnects or the leader changes.
+        async fn start_backup_run(
+            &self,
+            request: tonic::Request<super::StartBackupRunRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartBackupRunResponse>,
+            tonic::Status,
+        >;
+        /// Returns the progress or the result of a recent backup.
+        async fn get_backup_run(
+            &self,
+            request: tonic::Request<super::GetBackupRunRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupRunResponse>,
+            tonic::Status,
+        >;
+        /// Lists the backups in the repository of the cluster's policy.
+        async fn list_backups(
+            &self,
+            request: tonic::Request<super::ListBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Starts and lists backups of the cluster and of stacks.
+    #[derive(Debug)]
+    pub struct BackupRunsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupRunsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupRunsServer<T>
+    where
+        T: BackupRuns,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.BackupRuns/StartBackupRun" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_backup_run(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.BackupRuns/GetBackupRun" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::get_backup_run(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.BackupRuns/ListBackups" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::list_backups(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupRunsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.BackupRuns";
+    impl<T> tonic::server::NamedService for BackupRunsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(StartBackupRunRequest);
+crate::grpc::wire_message!(StartBackupRunResponse);
+crate::grpc::wire_message!(GetBackupRunRequest);
+crate::grpc::wire_message!(GetBackupRunResponse);
+crate::grpc::wire_message!(ListBackupsRequest);
+crate::grpc::wire_message!(ListBackupsResponse);
 /// A part of a byte stream with a volume's data.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeChunk {
@@ -10227,6 +10862,514 @@ impl ManagerState {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterRepositoryRequest {
+    /// Location of the restic repository.
+    #[prost(string, tag = "1")]
+    pub location: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub secrets: ::core::option::Option<BackupSecrets>,
+    /// The snapshot to read.
+    #[prost(string, tag = "3")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// The images to restore. If empty, all images and the blobs of the built-in registry are restored.
+    #[prost(string, repeated, tag = "4")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ClusterRepositoryRequest {
+    const NAME: &'static str = "ClusterRepositoryRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ClusterRepositoryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ClusterRepositoryRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeRepositoryResponse {
+    /// Whether the repository does not exist yet.
+    #[prost(bool, tag = "1")]
+    pub missing: bool,
+    /// Whether the repository exists and has another password.
+    #[prost(bool, tag = "2")]
+    pub wrong_password: bool,
+}
+impl ::prost::Name for ProbeRepositoryResponse {
+    const NAME: &'static str = "ProbeRepositoryResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ProbeRepositoryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ProbeRepositoryResponse".into()
+    }
+}
+/// A part of a backup file.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StateChunk {
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+    /// Set in the last message of a SaveState request. A stream without it is incomplete.
+    #[prost(message, optional, tag = "2")]
+    pub job: ::core::option::Option<SaveStateJob>,
+}
+impl ::prost::Name for StateChunk {
+    const NAME: &'static str = "StateChunk";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StateChunk".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StateChunk".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SaveStateJob {
+    #[prost(message, optional, tag = "1")]
+    pub repository: ::core::option::Option<ClusterRepositoryRequest>,
+    /// The description of the backup. The node adds what it saves and what is missing.
+    #[prost(message, optional, tag = "2")]
+    pub backup: ::core::option::Option<BackupSummary>,
+    /// As in BackupPolicy.
+    #[prost(btree_map = "string, uint32", tag = "3")]
+    pub keep: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u32>,
+    #[prost(message, repeated, tag = "4")]
+    pub images: ::prost::alloc::vec::Vec<ImageToSave>,
+    /// Manifests of the built-in registry whose blobs are saved, by name.
+    #[prost(btree_map = "string, bytes", tag = "5")]
+    pub manifests: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+}
+impl ::prost::Name for SaveStateJob {
+    const NAME: &'static str = "SaveStateJob";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SaveStateJob".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SaveStateJob".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImageToSave {
+    /// The image's name in service specs.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// How to obtain the image from other nodes.
+    #[prost(message, optional, tag = "2")]
+    pub source: ::core::option::Option<ReplicateImageRequest>,
+    /// The stacks that use the image.
+    #[prost(string, repeated, tag = "3")]
+    pub stacks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ImageToSave {
+    const NAME: &'static str = "ImageToSave";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImageToSave".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImageToSave".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreImagesResponse {
+    /// The restored images.
+    #[prost(string, repeated, tag = "1")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RestoreImagesResponse {
+    const NAME: &'static str = "RestoreImagesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreImagesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreImagesResponse".into()
+    }
+}
+/// Generated client implementations.
+pub mod state_backups_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by every node. A manager calls only its own node, so that no worker learns the password.
+    #[derive(Debug, Clone)]
+    pub struct StateBackupsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> StateBackupsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StateBackupsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StateBackupsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Checks whether the repository can be opened.
+        pub fn probe_repository(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterRepositoryRequest>,
+        ) -> crate::grpc::Reply<'_, super::ProbeRepositoryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.StateBackups/ProbeRepository",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Lists the backups.
+        pub fn read_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterRepositoryRequest>,
+        ) -> crate::grpc::Reply<'_, super::ListBackupsResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.StateBackups/ReadBackups",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Writes one snapshot and applies the retention rules.
+        pub fn save_state(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::StateChunk>,
+        ) -> crate::grpc::Reply<'_, super::SavedState>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
+                "/shoal.v1.StateBackups/SaveState",
+                request.into_streaming_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+        /// Returns the cluster state of a snapshot as a backup file.
+        pub fn read_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterRepositoryRequest>,
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::StateChunk>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.StateBackups/ReadState",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
+        }
+        /// Adds images from a snapshot to the node's image store.
+        pub fn restore_images(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClusterRepositoryRequest>,
+        ) -> crate::grpc::Reply<'_, super::RestoreImagesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.StateBackups/RestoreImages",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod state_backups_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StateBackupsServer.
+    #[async_trait]
+    pub trait StateBackups: std::marker::Send + std::marker::Sync + 'static {
+        /// Checks whether the repository can be opened.
+        async fn probe_repository(
+            &self,
+            request: tonic::Request<super::ClusterRepositoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProbeRepositoryResponse>,
+            tonic::Status,
+        >;
+        /// Lists the backups.
+        async fn read_backups(
+            &self,
+            request: tonic::Request<super::ClusterRepositoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListBackupsResponse>,
+            tonic::Status,
+        >;
+        /// Writes one snapshot and applies the retention rules.
+        async fn save_state(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::StateChunk>>,
+        ) -> std::result::Result<tonic::Response<super::SavedState>, tonic::Status>;
+        /// Server streaming response type for the ReadState method.
+        type ReadStateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::StateChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Returns the cluster state of a snapshot as a backup file.
+        async fn read_state(
+            &self,
+            request: tonic::Request<super::ClusterRepositoryRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ReadStateStream>, tonic::Status>;
+        /// Adds images from a snapshot to the node's image store.
+        async fn restore_images(
+            &self,
+            request: tonic::Request<super::ClusterRepositoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreImagesResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Served by every node. A manager calls only its own node, so that no worker learns the password.
+    #[derive(Debug)]
+    pub struct StateBackupsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StateBackupsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StateBackupsServer<T>
+    where
+        T: StateBackups,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.StateBackups/ProbeRepository" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::probe_repository(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.StateBackups/ReadBackups" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_backups(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.StateBackups/SaveState" => {
+                    call.with_stream(
+                        inner,
+                        |s, r| T::save_state(s, r),
+                        Responses::message,
+                    )
+                }
+                "/shoal.v1.StateBackups/ReadState" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::read_state(s, r),
+                        Responses::stream,
+                    )
+                }
+                "/shoal.v1.StateBackups/RestoreImages" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_images(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StateBackupsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.StateBackups";
+    impl<T> tonic::server::NamedService for StateBackupsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(ClusterRepositoryRequest);
+crate::grpc::wire_message!(ProbeRepositoryResponse);
+crate::grpc::wire_message!(StateChunk);
+crate::grpc::wire_message!(SavedState);
+crate::grpc::wire_message!(RestoreImagesResponse);
 /// The user who requested a change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Author {
@@ -27711,7 +28854,7 @@ crate::grpc::wire_message!(ReportVolumeStepResponse);
 pub struct Object {
     #[prost(
         oneof = "object::Object",
-        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 14, 15, 30, 31"
+        tags = "1, 2, 3, 4, 5, 6, 11, 7, 8, 12, 9, 13, 10, 45, 14, 15, 25, 30, 31"
     )]
     pub object: ::core::option::Option<object::Object>,
 }
@@ -27751,6 +28894,8 @@ pub mod object {
         Alert(super::Alert),
         #[prost(message, tag = "15")]
         Notifier(super::NotifierRecord),
+        #[prost(message, tag = "25")]
+        BackupRun(super::BackupRunRecord),
         #[prost(message, tag = "30")]
         PastAlert(super::PastAlertRecord),
         #[prost(message, tag = "31")]
@@ -28164,6 +29309,24 @@ impl ::prost::Name for DeployNotice {
         "/shoal.v1.DeployNotice".into()
     }
 }
+/// A backup of the cluster or a stack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRunRecord {
+    #[prost(message, optional, tag = "1")]
+    pub meta: ::core::option::Option<Meta>,
+    #[prost(message, optional, tag = "2")]
+    pub run: ::core::option::Option<BackupRun>,
+}
+impl ::prost::Name for BackupRunRecord {
+    const NAME: &'static str = "BackupRunRecord";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BackupRunRecord".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BackupRunRecord".into()
+    }
+}
 /// A resolved alert.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PastAlertRecord {
@@ -28413,6 +29576,7 @@ pub enum ObjectKind {
     Restore = 45,
     Alert = 14,
     Notifier = 15,
+    BackupRun = 25,
     PastAlert = 30,
     JobRun = 31,
 }
@@ -28440,6 +29604,7 @@ impl ObjectKind {
             Self::Restore => "OBJECT_KIND_RESTORE",
             Self::Alert => "OBJECT_KIND_ALERT",
             Self::Notifier => "OBJECT_KIND_NOTIFIER",
+            Self::BackupRun => "OBJECT_KIND_BACKUP_RUN",
             Self::PastAlert => "OBJECT_KIND_PAST_ALERT",
             Self::JobRun => "OBJECT_KIND_JOB_RUN",
         }
@@ -28464,6 +29629,7 @@ impl ObjectKind {
             "OBJECT_KIND_RESTORE" => Some(Self::Restore),
             "OBJECT_KIND_ALERT" => Some(Self::Alert),
             "OBJECT_KIND_NOTIFIER" => Some(Self::Notifier),
+            "OBJECT_KIND_BACKUP_RUN" => Some(Self::BackupRun),
             "OBJECT_KIND_PAST_ALERT" => Some(Self::PastAlert),
             "OBJECT_KIND_JOB_RUN" => Some(Self::JobRun),
             _ => None,

@@ -27,14 +27,15 @@ const DEPLOYER: &str = "
     AttachContainer BackUpVolume Build CancelVolumeOperation CheckLogin CompareVolumeFiles CopyFromContainer
     CopyToContainer CreateConfig CreateImageIndex CreateSecret DeployProject DeployStack
     DiffContainer ExecContainer ExportContainer ExportVolume ForwardPort GetDeployState
+    GetBackupRun ListBackups StartBackupRun
     GetStackRevision ImportImage ImportVolume KillContainer ListVolumeSnapshots PlanProject
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetServiceRunState SetStackRunState
     StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
-const NODE_SERVICES: [&str; 6] =
-    ["Audit", "Blobs", "Dispatcher", "NodeCa", "Raft", "VolumeTransfer"];
+const NODE_SERVICES: [&str; 7] =
+    ["Audit", "Blobs", "StateBackups", "Dispatcher", "NodeCa", "Raft", "VolumeTransfer"];
 
 /// Returns whether `status` is the right response to a malformed message, which only an authorized
 /// call gets to decode. `role` is an index into [`ROLES`], or `None` without a valid token.

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use shoal_proto::v1::{self, object::Object as Wire};
 use shoal_proto::{
-    AlertId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId, PayloadId,
-    ServiceId, StackId, TaskId, TokenId, VolumeId,
+    AlertId, BackupId, CertificateId, ContainerId, IdError, NetworkId, NodeId, NotifierId,
+    PayloadId, ServiceId, StackId, TaskId, TokenId, VolumeId,
 };
 
 use super::alert::{Alert, Notifier};
 use super::archive::{JobRun, PastAlert};
+use super::backup_run::BackupRun;
 use super::certificate::Certificate;
 use super::change::Stamped;
 use super::convert::ConvertError;
@@ -205,6 +206,8 @@ kinds! {
     Revision(one: RevisionId = one.id) revisions "revision ";
     /// The record of a named volume or a writable host path.
     Volume(one: VolumeId = one.id) volumes "volume ";
+    /// A backup of the cluster or a stack.
+    BackupRun(one: BackupId = one.id) backup_runs "backup run ";
     /// An active alert.
     Alert(one: AlertId = one.id) alerts "alert ";
     /// A resolved alert.

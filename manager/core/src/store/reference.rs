@@ -9,6 +9,7 @@ use super::kind::{Key, Object};
 pub(crate) fn for_object(object: &Object) -> Vec<Key> {
     match object {
         Object::Certificate(_)
+        | Object::BackupRun(_)
         | Object::Cluster(_)
         | Object::Token(_)
         | Object::Node(_)

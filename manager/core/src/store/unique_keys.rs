@@ -84,7 +84,9 @@ pub(super) fn for_object(object: &Object) -> Vec<Claim> {
         Object::Token(token) => vec![name(ObjectKind::Token, &token.name)],
         Object::Stack(stack) => vec![name(ObjectKind::Stack, &stack.spec.name)],
         Object::Notifier(notifier) => vec![name(ObjectKind::Notifier, &notifier.name)],
-        Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) => Vec::new(),
+        Object::Alert(_) | Object::PastAlert(_) | Object::JobRun(_) | Object::BackupRun(_) => {
+            Vec::new()
+        }
         // Other nodes may reuse the name and the subnets of a local network.
         Object::Network(network) if network.node().is_some() => {
             network.gateway.map(|gateway| address(network.id, gateway)).into_iter().collect()

@@ -11,8 +11,10 @@ use super::{Audit, Method};
 pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Alerts", ALERTS),
     ("shoal.v1.Audit", AUDIT),
+    ("shoal.v1.BackupRuns", BACKUP_RUNS),
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
+    ("shoal.v1.StateBackups", STATE_BACKUPS),
     ("shoal.v1.Configs", CONFIGS),
     ("shoal.v1.Containers", CONTAINERS),
     ("shoal.v1.Control", CONTROL),
@@ -52,12 +54,26 @@ const AUDIT: &[Method] = &[
     rpc("RecordLogout", Permission::Manager, Leader),
 ];
 
+const BACKUP_RUNS: &[Method] = &[
+    rpc("StartBackupRun", Operator, Leader).deployer().audit(Audit::Tokens),
+    rpc("GetBackupRun", Operator, Manager).idempotent().deployer(),
+    rpc("ListBackups", Operator, Leader).idempotent().deployer().cancel_on_disconnect(),
+];
+
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];
 
 const BUILDS: &[Method] = &[
     rpc("Build", Operator, Node).deployer(),
     rpc("ListBuildCache", Operator, Node).viewer(),
     rpc("PruneBuildCache", Operator, Node),
+];
+
+const STATE_BACKUPS: &[Method] = &[
+    rpc("ProbeRepository", Permission::Manager, Local),
+    rpc("ReadBackups", Permission::Manager, Local),
+    rpc("SaveState", Permission::Manager, Local),
+    rpc("ReadState", Permission::Manager, Local),
+    rpc("RestoreImages", Permission::Manager, Local),
 ];
 
 const CONFIGS: &[Method] = &[
