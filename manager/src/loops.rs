@@ -34,20 +34,25 @@ pub(crate) use jobs::Jobs;
 /// Every ready node gets a full heartbeat timeout, plus `extra_grace`, to connect to this leader.
 #[must_use]
 pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'static, ()>> {
-    let run = |name, body: Box<dyn Loop>| -> BoxFuture<'static, ()> {
-        Box::pin(driver::run(name, body, Arc::clone(env)))
-    };
+    let start =
+        |name, body: Box<dyn Loop>, is_paused: driver::PauseRule| -> BoxFuture<'static, ()> {
+            Box::pin(driver::run(name, body, is_paused, Arc::clone(env)))
+        };
+    // A restored cluster must not act for its original, so a loop pauses until the cluster is
+    // resumed. Only a loop that changes nothing outside the cluster may run always.
+    let run = |name, body: Box<dyn Loop>| start(name, body, Store::is_paused);
+    let always = |name, body: Box<dyn Loop>| start(name, body, |_| false);
     vec![
-        run("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
-        run("control", Box::new(control::ControlLoop::new())),
-        run("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
-        run("membership", Box::new(membership::MembershipLoop::new(env))),
-        run("alerts", Box::new(alerts::AlertLoop::new(env))),
+        always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
+        always("control", Box::new(control::ControlLoop::new())),
+        always("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
+        always("membership", Box::new(membership::MembershipLoop::new(env))),
+        always("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
-        run("archive", Box::<alerts::archive::PruneLoop>::default()),
-        run("certificates", Box::new(certificates::CertificateLoop::new(env))),
-        run("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
-        run("encryption", Box::<encryption::EncryptionLoop>::default()),
+        always("archive", Box::<alerts::archive::PruneLoop>::default()),
+        always("certificates", Box::new(certificates::CertificateLoop::new(env))),
+        always("ca_rotation", Box::<ca_rotation::RotationLoop>::default()),
+        always("encryption", Box::<encryption::EncryptionLoop>::default()),
     ]
 }
 

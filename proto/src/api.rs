@@ -8,6 +8,7 @@ pub mod error_info;
 pub mod grant;
 pub mod id;
 pub mod json;
+mod recovery;
 pub(crate) mod redacted_debug;
 mod reservations;
 mod stack_source;

@@ -18,6 +18,7 @@ mod index;
 mod invariants;
 mod kind;
 mod object;
+mod recovery;
 mod reference;
 mod reservations;
 mod routes;
@@ -48,6 +49,7 @@ pub use object::{
     Attachment, Cluster, ColocatedTask, Container, Meta, Network, Node, Payload, Predecessor,
     Revision, RevisionId, Service, ServiceMode, Slot, Stack, Task, Vip,
 };
+pub use recovery::PausedError;
 pub use reservations::Reserved;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;

@@ -23,7 +23,11 @@ const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Leadership was lost, or Raft has stopped.
 struct Deposed;
 
+/// Decides whether a loop must not step.
+pub(super) type PauseRule = fn(&Store) -> bool;
+
 struct Driver<'a> {
+    is_paused: PauseRule,
     body: Box<dyn Loop>,
     env: &'a dyn Environment,
     /// The store of the last commit that `body` has observed.
@@ -34,10 +38,15 @@ struct Driver<'a> {
 }
 
 /// Runs `body` until leadership is lost.
-pub(super) async fn run(name: &'static str, mut body: Box<dyn Loop>, env: Arc<dyn Environment>) {
+pub(super) async fn run(
+    name: &'static str,
+    mut body: Box<dyn Loop>,
+    is_paused: PauseRule,
+    env: Arc<dyn Environment>,
+) {
     let (store, commits) = env.raft().subscribe();
     body.resync(&store);
-    let mut driver = Driver { body, env: &*env, store, commits, failures: 0 };
+    let mut driver = Driver { is_paused, body, env: &*env, store, commits, failures: 0 };
     while let Ok(wake_at) = driver.step().instrument(tracing::debug_span!("step", %name)).await {
         if driver.wait(wake_at).await.is_err() {
             return;
@@ -48,6 +57,9 @@ pub(super) async fn run(name: &'static str, mut body: Box<dyn Loop>, env: Arc<dy
 impl Driver<'_> {
     /// Runs a step and commits its changes. Returns the uptime at which to step again.
     async fn step(&mut self) -> Result<Option<Duration>, Deposed> {
+        if (self.is_paused)(&self.store) {
+            return Ok(None);
+        }
         let env = self.env;
         let step = {
             let context = Context { now: env.now(), random: &mut || env.random() };
@@ -140,8 +152,9 @@ impl Driver<'_> {
             return false;
         }
         let is_due = commit.from_snapshot || self.body.observe(&commit);
+        let resumes = (self.is_paused)(&self.store) && !(self.is_paused)(&commit.store);
         self.store = commit.store;
-        is_due
+        is_due || resumes
     }
 
     fn resubscribe(&mut self) {
