@@ -1168,6 +1168,859 @@ impl ::prost::Name for Meta {
         "/shoal.v1.Meta".into()
     }
 }
+/// Selects a backup and supplies its keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreClusterRequest {
+    /// Location of the cluster's backup policy, or the absolute path of a backup file on the node.
+    #[prost(string, tag = "1")]
+    pub location: ::prost::alloc::string::String,
+    /// The recovery key of a repository, or the unlock key of an encrypted file.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+    /// Lines such as AWS_ACCESS_KEY_ID=VALUE.
+    #[prost(bytes = "vec", tag = "3")]
+    pub credentials: ::prost::alloc::vec::Vec<u8>,
+    /// ID or unique ID prefix of the backup. Defaults to the newest.
+    #[prost(string, tag = "4")]
+    pub backup: ::prost::alloc::string::String,
+    /// Selects the newest backup that is not later than this time.
+    #[prost(message, optional, tag = "5")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for RestoreClusterRequest {
+    const NAME: &'static str = "RestoreClusterRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreClusterRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreClusterRequest".into()
+    }
+}
+/// Describes the restored cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreClusterResponse {
+    /// The state in which the cluster starts.
+    #[prost(message, optional, tag = "1")]
+    pub recovery: ::core::option::Option<ClusterRecovery>,
+    /// Facts that the operator must know, such as images that could not be loaded.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for RestoreClusterResponse {
+    const NAME: &'static str = "RestoreClusterResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreClusterResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreClusterResponse".into()
+    }
+}
+/// Chooses how a restored cluster starts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StartRecoveryRequest {
+    /// RECOVERY_MODE_DRILL or RECOVERY_MODE_RESUME.
+    #[prost(enumeration = "RecoveryMode", tag = "1")]
+    pub mode: i32,
+    /// Former nodes that will return with their data, although they do not answer now.
+    #[prost(string, repeated, tag = "2")]
+    pub keep_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Resume even if a manager of the original cluster answers.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    /// Resume with the data that the drill has written, instead of restoring the volumes again.
+    #[prost(bool, tag = "4")]
+    pub keep_drill_data: bool,
+}
+impl ::prost::Name for StartRecoveryRequest {
+    const NAME: &'static str = "StartRecoveryRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartRecoveryRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartRecoveryRequest".into()
+    }
+}
+/// Describes what the leader is going to do.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartRecoveryResponse {
+    /// The new state.
+    #[prost(message, optional, tag = "1")]
+    pub recovery: ::core::option::Option<ClusterRecovery>,
+}
+impl ::prost::Name for StartRecoveryResponse {
+    const NAME: &'static str = "StartRecoveryResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StartRecoveryResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StartRecoveryResponse".into()
+    }
+}
+/// The state of a cluster that was restored from a backup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterRecovery {
+    /// What the cluster may do.
+    #[prost(enumeration = "RecoveryMode", tag = "1")]
+    pub mode: i32,
+    /// The step in progress.
+    #[prost(enumeration = "RecoveryStep", tag = "2")]
+    pub step: i32,
+    /// The instance that this restore created.
+    #[prost(string, tag = "3")]
+    pub instance: ::prost::alloc::string::String,
+    /// The instance that wrote the backup.
+    #[prost(string, tag = "4")]
+    pub former_instance: ::prost::alloc::string::String,
+    /// ID of the backup. Empty for a file.
+    #[prost(string, tag = "5")]
+    pub backup: ::prost::alloc::string::String,
+    /// Time of the backup. Unset for a file.
+    #[prost(message, optional, tag = "6")]
+    pub backup_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the operator chose the backup, so that later snapshots of volumes are ignored.
+    #[prost(bool, tag = "7")]
+    pub point_in_time: bool,
+    /// The nodes in the backup.
+    #[prost(message, repeated, tag = "8")]
+    pub nodes: ::prost::alloc::vec::Vec<FormerNode>,
+    /// The volumes in the backup.
+    #[prost(message, repeated, tag = "9")]
+    pub volumes: ::prost::alloc::vec::Vec<RecoveredVolume>,
+}
+impl ::prost::Name for ClusterRecovery {
+    const NAME: &'static str = "ClusterRecovery";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ClusterRecovery".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ClusterRecovery".into()
+    }
+}
+/// A node of the cluster that wrote a backup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FormerNode {
+    /// The node's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The node's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The advertised address, as HOST:PORT.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// Whether the node was a manager.
+    #[prost(bool, tag = "4")]
+    pub manager: bool,
+    /// Labels that an operator set.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Labels that the agent was started with.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub engine_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// ID of the node that takes over its volumes and placement constraints. Empty if it is kept.
+    #[prost(string, tag = "7")]
+    pub successor_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for FormerNode {
+    const NAME: &'static str = "FormerNode";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FormerNode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FormerNode".into()
+    }
+}
+/// The recovery of one volume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoveredVolume {
+    /// ID of the volume's record.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The volume's name or host path.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The node that had the volume at the time of the backup.
+    #[prost(string, tag = "3")]
+    pub former_node_id: ::prost::alloc::string::String,
+    /// Identity of the copy at the time of the backup. Empty if nothing had been written.
+    #[prost(string, tag = "4")]
+    pub former_copy_id: ::prost::alloc::string::String,
+    /// The progress.
+    #[prost(enumeration = "RecoveredVolumeState", tag = "5")]
+    pub state: i32,
+    /// The snapshot to restore.
+    #[prost(string, tag = "6")]
+    pub snapshot_id: ::prost::alloc::string::String,
+    /// Time of the snapshot.
+    #[prost(message, optional, tag = "7")]
+    pub snapshot_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// The reason for the state.
+    #[prost(string, tag = "8")]
+    pub message: ::prost::alloc::string::String,
+    /// ID of the restore operation.
+    #[prost(string, tag = "9")]
+    pub operation_id: ::prost::alloc::string::String,
+    /// Location of the volume's restic repository at the time of the backup.
+    #[prost(string, tag = "10")]
+    pub location: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RecoveredVolume {
+    const NAME: &'static str = "RecoveredVolume";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RecoveredVolume".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RecoveredVolume".into()
+    }
+}
+/// What a restored cluster may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecoveryMode {
+    Unspecified = 0,
+    /// No task runs, and nothing but the repository is contacted.
+    Held = 1,
+    /// Started with `agent --restore`. Tasks run and nodes reconnect, but backups and notifiers pause.
+    Unconfirmed = 2,
+    /// Tasks run without outbound traffic or shared storage, and all outward actions pause.
+    Drill = 3,
+    /// The cluster replaces the original.
+    Resume = 4,
+}
+impl RecoveryMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECOVERY_MODE_UNSPECIFIED",
+            Self::Held => "RECOVERY_MODE_HELD",
+            Self::Unconfirmed => "RECOVERY_MODE_UNCONFIRMED",
+            Self::Drill => "RECOVERY_MODE_DRILL",
+            Self::Resume => "RECOVERY_MODE_RESUME",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERY_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECOVERY_MODE_HELD" => Some(Self::Held),
+            "RECOVERY_MODE_UNCONFIRMED" => Some(Self::Unconfirmed),
+            "RECOVERY_MODE_DRILL" => Some(Self::Drill),
+            "RECOVERY_MODE_RESUME" => Some(Self::Resume),
+            _ => None,
+        }
+    }
+}
+/// The steps with which a drill or a resume begins, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecoveryStep {
+    /// No step is in progress.
+    Unspecified = 0,
+    /// The tasks of the previous mode stop.
+    Stopping = 1,
+    /// The volumes are restored. No task starts.
+    Restoring = 2,
+}
+impl RecoveryStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECOVERY_STEP_UNSPECIFIED",
+            Self::Stopping => "RECOVERY_STEP_STOPPING",
+            Self::Restoring => "RECOVERY_STEP_RESTORING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERY_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECOVERY_STEP_STOPPING" => Some(Self::Stopping),
+            "RECOVERY_STEP_RESTORING" => Some(Self::Restoring),
+            _ => None,
+        }
+    }
+}
+/// Where a volume of a restored cluster gets its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecoveredVolumeState {
+    Unspecified = 0,
+    /// The snapshot is yet to be restored.
+    Pending = 1,
+    /// The snapshot is being restored.
+    Restoring = 2,
+    /// The snapshot was restored.
+    Restored = 3,
+    /// The data has survived, on a node or on shared storage.
+    Kept = 4,
+    /// The services start without the data.
+    Empty = 5,
+    /// The data could not be restored. The volume's services wait for the operator.
+    Failed = 6,
+}
+impl RecoveredVolumeState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECOVERED_VOLUME_STATE_UNSPECIFIED",
+            Self::Pending => "RECOVERED_VOLUME_STATE_PENDING",
+            Self::Restoring => "RECOVERED_VOLUME_STATE_RESTORING",
+            Self::Restored => "RECOVERED_VOLUME_STATE_RESTORED",
+            Self::Kept => "RECOVERED_VOLUME_STATE_KEPT",
+            Self::Empty => "RECOVERED_VOLUME_STATE_EMPTY",
+            Self::Failed => "RECOVERED_VOLUME_STATE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERED_VOLUME_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECOVERED_VOLUME_STATE_PENDING" => Some(Self::Pending),
+            "RECOVERED_VOLUME_STATE_RESTORING" => Some(Self::Restoring),
+            "RECOVERED_VOLUME_STATE_RESTORED" => Some(Self::Restored),
+            "RECOVERED_VOLUME_STATE_KEPT" => Some(Self::Kept),
+            "RECOVERED_VOLUME_STATE_EMPTY" => Some(Self::Empty),
+            "RECOVERED_VOLUME_STATE_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod cluster_restore_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Turns a host into the manager of a restored cluster. Only served on the node's local socket.
+    #[derive(Debug, Clone)]
+    pub struct ClusterRestoreClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ClusterRestoreClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClusterRestoreClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ClusterRestoreClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Replaces this node's empty cluster with the cluster in a backup. The agent then restarts, and
+        /// the cluster is in RECOVERY_MODE_HELD.
+        pub fn restore_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreClusterRequest>,
+        ) -> crate::grpc::Reply<'_, super::RestoreClusterResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.ClusterRestore/RestoreCluster",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod cluster_restore_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ClusterRestoreServer.
+    #[async_trait]
+    pub trait ClusterRestore: std::marker::Send + std::marker::Sync + 'static {
+        /// Replaces this node's empty cluster with the cluster in a backup. The agent then restarts, and
+        /// the cluster is in RECOVERY_MODE_HELD.
+        async fn restore_cluster(
+            &self,
+            request: tonic::Request<super::RestoreClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreClusterResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Turns a host into the manager of a restored cluster. Only served on the node's local socket.
+    #[derive(Debug)]
+    pub struct ClusterRestoreServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ClusterRestoreServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClusterRestoreServer<T>
+    where
+        T: ClusterRestore,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.ClusterRestore/RestoreCluster" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::restore_cluster(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ClusterRestoreServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.ClusterRestore";
+    impl<T> tonic::server::NamedService for ClusterRestoreServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(RestoreClusterRequest);
+crate::grpc::wire_message!(RestoreClusterResponse);
+/// Generated client implementations.
+pub mod recovery_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Starts a cluster that was restored from a backup.
+    #[derive(Debug, Clone)]
+    pub struct RecoveryClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> RecoveryClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecoveryClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecoveryClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Resumes the cluster or starts a drill. GetClusterStatus reports the progress.
+        pub fn start_recovery(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StartRecoveryRequest>,
+        ) -> crate::grpc::Reply<'_, super::StartRecoveryResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Recovery/StartRecovery",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
+    }
+}
+/// Generated server implementations.
+pub mod recovery_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServer.
+    #[async_trait]
+    pub trait Recovery: std::marker::Send + std::marker::Sync + 'static {
+        /// Resumes the cluster or starts a drill. GetClusterStatus reports the progress.
+        async fn start_recovery(
+            &self,
+            request: tonic::Request<super::StartRecoveryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StartRecoveryResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Starts a cluster that was restored from a backup.
+    #[derive(Debug)]
+    pub struct RecoveryServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RecoveryServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecoveryServer<T>
+    where
+        T: Recovery,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+        B: Body<Data = Bytes>,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            use crate::grpc::server::{Call, Responses};
+            let inner = Arc::clone(&self.inner);
+            let call = Call {
+                request: req.map(tonic::body::Body::new),
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_request_bytes: self.max_decoding_message_size,
+                max_response_bytes: self.max_encoding_message_size,
+            };
+            match call.request.uri().path() {
+                "/shoal.v1.Recovery/StartRecovery" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::start_recovery(s, r),
+                        Responses::message,
+                    )
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RecoveryServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "shoal.v1.Recovery";
+    impl<T> tonic::server::NamedService for RecoveryServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+crate::grpc::wire_message!(StartRecoveryRequest);
+crate::grpc::wire_message!(StartRecoveryResponse);
 /// The object that an alert concerns.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlertSubject {
@@ -1346,6 +2199,9 @@ pub struct GetClusterStatusResponse {
     /// Number of stopped services, which `services` does not count.
     #[prost(uint32, tag = "21")]
     pub stopped_services: u32,
+    /// Set if the cluster was restored from a backup.
+    #[prost(message, optional, tag = "55")]
+    pub recovery: ::core::option::Option<ClusterRecovery>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -10385,6 +11241,9 @@ pub struct NodeSpec {
     /// IDs that the host had before it rejoined; see Control.ReclaimNode.
     #[prost(string, repeated, tag = "5")]
     pub former_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Lost nodes whose placement constraints this node satisfies since a recovery.
+    #[prost(message, repeated, tag = "55")]
+    pub stands_in_for: ::prost::alloc::vec::Vec<FormerNode>,
 }
 impl ::prost::Name for NodeSpec {
     const NAME: &'static str = "NodeSpec";
@@ -14309,6 +15168,9 @@ pub struct UpdateNodeRequest {
     /// Fail with ABORTED unless the node has this version. 0 skips the check.
     #[prost(uint64, tag = "7")]
     pub version: u64,
+    /// Names of lost nodes to remove from NodeSpec.stands_in_for.
+    #[prost(string, repeated, tag = "55")]
+    pub remove_stand_ins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateNodeRequest {
     const NAME: &'static str = "UpdateNodeRequest";
@@ -27860,6 +28722,9 @@ pub struct Peer {
     /// Whether the node must keep its containers from cloud metadata services.
     #[prost(bool, tag = "7")]
     pub block_cloud_metadata: bool,
+    /// Whether the cluster is a restored copy whose containers and logs must not reach other hosts.
+    #[prost(bool, tag = "55")]
+    pub isolated: bool,
 }
 impl ::prost::Name for Peer {
     const NAME: &'static str = "Peer";
@@ -29119,6 +29984,9 @@ pub struct ClusterState {
     /// The checks of the repository with the backups of the cluster state.
     #[prost(message, optional, tag = "35")]
     pub backup_check: ::core::option::Option<BackupCheck>,
+    /// Set once the cluster has been restored from a backup.
+    #[prost(message, optional, tag = "55")]
+    pub recovery: ::core::option::Option<ClusterRecovery>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";
