@@ -17,3 +17,23 @@ impl crate::v1::StackVolume {
         self.name.starts_with('/')
     }
 }
+
+/// The name that a bind-mounted file has in a snapshot, and in a volume that is filled from it.
+pub const SINGLE_FILE: &str = ".shoal-file";
+/// Name prefix of the directories that a restore creates in or next to a host directory.
+pub const RESTORE_DIR_PREFIX: &str = ".shoal-restore-";
+
+/// Returns a valid volume name that stands for a host path. Other names are returned unchanged.
+#[must_use]
+pub fn file_name(name: &str) -> String {
+    /// Number of bytes at the end of a path that stay readable.
+    const MAX_READABLE_LEN: usize = 80;
+    if !name.starts_with('/') {
+        return name.to_owned();
+    }
+    let tail = name.bytes().skip(name.len().saturating_sub(MAX_READABLE_LEN));
+    let readable: String = tail
+        .map(|byte| if byte.is_ascii_alphanumeric() { char::from(byte) } else { '-' })
+        .collect();
+    format!("path-{}-{:016x}", readable.trim_matches('-'), crate::protocol::stable_hash(name))
+}

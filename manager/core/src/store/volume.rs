@@ -49,6 +49,8 @@ pub struct Volume {
     pub replicas: VolumeReplicas,
     /// Superseded copies that are still on their nodes.
     pub stale_copies: Vec<StaleCopy>,
+    /// Describes data outside the agent's data directory.
+    pub storage: v1::VolumeStorage,
     /// Results of the volume's backups.
     pub backup: v1::BackupStatus,
     /// The running or most recent operation. See [`crate::volume_operation`].
@@ -78,6 +80,7 @@ impl Volume {
             users: Vec::new(),
             replicas: VolumeReplicas::Unspecified,
             stale_copies: Vec::new(),
+            storage: v1::VolumeStorage::default(),
             backup: v1::BackupStatus::default(),
             operation: None,
         }
@@ -87,6 +90,15 @@ impl Volume {
     #[must_use]
     pub fn is_path(&self) -> bool {
         self.name.starts_with('/')
+    }
+
+    /// Returns the name under which the data is backed up. It has no slash.
+    #[must_use]
+    pub fn backup_name(&self) -> String {
+        match self.storage.repository_name.as_str() {
+            "" => shoal_proto::volume::file_name(&self.name),
+            name => name.to_owned(),
+        }
     }
 
     /// Returns whether no container can have written to the current copy.
@@ -140,7 +152,7 @@ impl Volume {
         let node_name = std::mem::take(&mut self.node_name);
         if let Some(node) = self.node.take().filter(|_| self.state != VolumeState::Removed) {
             let (node_id, copy_id) = (node.to_string(), self.copy_id.clone());
-            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id });
+            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id, superseded_at: None });
         }
     }
 
@@ -149,7 +161,12 @@ impl Volume {
         if !self.lists_as_stale(node.id, copy_id) {
             let (node_id, node_name) = (node.id.to_string(), node.spec.name.clone());
             self.stale_copies.retain(|stale| stale.node_id != node_id);
-            self.stale_copies.push(StaleCopy { node_id, node_name, copy_id: copy_id.to_owned() });
+            self.stale_copies.push(StaleCopy {
+                node_id,
+                node_name,
+                copy_id: copy_id.to_owned(),
+                superseded_at: None,
+            });
         }
     }
 
@@ -237,6 +254,8 @@ impl From<&Volume> for v1::ClusterVolume {
             users: volume.users.clone(),
             replicas: volume.replicas.into(),
             stale_copies: volume.stale_copies.clone(),
+            storage: Some(volume.storage.clone())
+                .filter(|own| *own != v1::VolumeStorage::default()),
             backup: Some(volume.backup.clone()),
             operation: volume.operation.clone(),
         }
@@ -261,6 +280,7 @@ impl TryFrom<v1::ClusterVolume> for Volume {
             node_name: volume.node_name,
             users: volume.users,
             stale_copies: volume.stale_copies,
+            storage: volume.storage.unwrap_or_default(),
             backup: volume.backup.unwrap_or_default(),
             operation: volume.operation,
         })
