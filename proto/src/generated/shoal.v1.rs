@@ -4808,6 +4808,9 @@ pub struct ClusterVolume {
     pub operation: ::core::option::Option<VolumeOperation>,
     #[prost(message, optional, tag = "15")]
     pub backup: ::core::option::Option<BackupStatus>,
+    /// Set unless the data is in a plain local volume.
+    #[prost(message, optional, tag = "40")]
+    pub storage: ::core::option::Option<VolumeStorage>,
 }
 impl ::prost::Name for ClusterVolume {
     const NAME: &'static str = "ClusterVolume";
@@ -4817,6 +4820,35 @@ impl ::prost::Name for ClusterVolume {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.ClusterVolume".into()
+    }
+}
+/// What backups and restores need to know about data outside the agent's data directory.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeStorage {
+    /// Driver options, with which a node can mount the volume before any task has used it there.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether the record exists only for backups. No task claims it, and its data has no identity.
+    #[prost(bool, tag = "2")]
+    pub backup_only: bool,
+    /// Whether all nodes reach the same data. The record's node is then the one that backs it up.
+    #[prost(bool, tag = "3")]
+    pub shared: bool,
+    /// Name of a host path's repository, which stays the same if the path is restored on another node.
+    #[prost(string, tag = "4")]
+    pub repository_name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for VolumeStorage {
+    const NAME: &'static str = "VolumeStorage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.VolumeStorage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.VolumeStorage".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4852,6 +4884,9 @@ pub struct StaleCopy {
     /// Empty for a volume of the same name that no task has used.
     #[prost(string, tag = "3")]
     pub copy_id: ::prost::alloc::string::String,
+    /// When the copy ceased to be current, if that is known.
+    #[prost(message, optional, tag = "40")]
+    pub superseded_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for StaleCopy {
     const NAME: &'static str = "StaleCopy";
@@ -4884,6 +4919,10 @@ pub struct VolumeCopy {
     /// Whether the volume mounts a host path, a device or a network filesystem.
     #[prost(bool, tag = "6")]
     pub external_storage: bool,
+    /// Whether the node has refused the volume because its disk is unmounted or its directory was
+    /// replaced.
+    #[prost(bool, tag = "40")]
+    pub displaced: bool,
 }
 impl ::prost::Name for VolumeCopy {
     const NAME: &'static str = "VolumeCopy";
