@@ -1,6 +1,7 @@
 //! Defines the top-level command line and dispatches to subcommands.
 
 mod archive;
+mod backup;
 mod build;
 mod cluster;
 mod config;
@@ -119,6 +120,9 @@ enum Command {
     /// Manage where alerts are sent
     #[command(subcommand)]
     Notify(LazyArgs<notify::Command>),
+    /// Manage the backups of the cluster and its data
+    #[command(subcommand)]
+    Backup(LazyArgs<backup::BackupCommand>),
     /// Manage the cluster
     #[command(subcommand)]
     Cluster(LazyArgs<cluster::Command>),
@@ -324,6 +328,7 @@ async fn dispatch(
         Command::Status(args) => status::run(client, &args).await,
         Command::Alerts(args) => archive::alerts(client, *args.0).await,
         Command::Notify(command) => notify::run(client, *command.0).await,
+        Command::Backup(command) => backup::run(client, *command.0).await,
         Command::Cluster(command) => cluster::run(client, *command.0).await,
         Command::Node(command) => node::run(client, *command.0).await,
         Command::Stack(command) => stack::run(client, *command.0, load).await,

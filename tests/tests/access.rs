@@ -40,6 +40,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
     if server == Peer::Worker
         && [
             "Audit",
+            "BackupPolicies",
             "Tokens",
             "NodeCa",
             "Dispatcher",
@@ -66,7 +67,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Control" | "Containers" | "Images" | "Builds" | "Volumes" | "Stats" => {
             client == Peer::Manager
         }
-        "Alerts" | "Tokens" | "Ingress" | "Secrets" | "Configs" | "Stacks" => {
+        "Alerts" | "BackupPolicies" | "Tokens" | "Ingress" | "Secrets" | "Configs" | "Stacks" => {
             client == Peer::Manager
         }
         "Lock" | "Projects" => false,

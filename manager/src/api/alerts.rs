@@ -209,6 +209,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
         leader: String::new(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
         versions: Some(shoal_core::upgrade::versions(store)),
+        backup_coverage: Some(shoal_core::volume_operation::backup::policy::coverage(store)),
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
         services: Some(count(started.map(is_healthy))),

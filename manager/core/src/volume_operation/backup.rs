@@ -3,7 +3,7 @@
 //! A volume's policy is part of the stack that declares it. An operation has a copy of the policy,
 //! which names its secrets. Their contents are added only to messages for the node that runs restic.
 
-mod policy;
+pub mod policy;
 mod schedule;
 
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSource,
-    BackupStatus, NodeState, PayloadKind, ReadSnapshotsRequest, RestoreVolumeRequest,
-    VolumeOperation, VolumeOperationKind as Kind, VolumePhase,
+    BackupStatus, NodeState, ReadSnapshotsRequest, RestoreVolumeRequest, VolumeOperation,
+    VolumeOperationKind as Kind, VolumePhase,
 };
 
 pub use policy::PolicyError;
-pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users};
+pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users, secrets};
 pub(crate) use schedule::BackupScheduler;
 
 use super::request::volume_to_fill;
@@ -39,9 +39,9 @@ pub fn start_backup(
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
     let volume = super::request::managed_volume(store, &request.volume)?;
-    let mut policy = policy::effective(store, &volume.source, request.repository.as_ref())?;
+    let mut policy = policy::effective(store, volume, request.repository.as_ref())?;
     if request.stop {
-        (policy.stop, policy.dump) = (true, None);
+        (policy.stop, policy.pause, policy.dump) = (true, false, None);
     }
     begin(store, (**volume).clone(), policy, context, changes)
 }
@@ -49,12 +49,11 @@ pub fn start_backup(
 fn begin(
     store: &Store,
     volume: Volume,
-    mut policy: BackupPolicy,
+    policy: BackupPolicy,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
     let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
-    policy.repository = Some(own_repository(store, &policy, &repository_name(&volume))?);
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
     operation.backup = Some(BackupJob { policy: Some(policy), ..BackupJob::default() });
@@ -116,10 +115,8 @@ fn locate<'a>(
         Err(LookupError::Missing { .. }) if text.split('@').all(is_valid_name) => None,
         Err(error) => return Err(error.into()),
     };
-    let declared = volume.map_or(text, |volume| &volume.source);
-    let policy = policy::effective(store, declared, source.repository.as_ref())?;
-    let name = volume.map_or_else(|| text.clone(), repository_name);
-    Ok((volume, own_repository(store, &policy, &name)?))
+    let policy = policy::for_restore(store, text, volume, source.repository.as_ref())?;
+    Ok((volume, policy.repository.unwrap_or_default()))
 }
 
 /// Returns the requested node, or else the first node of `volumes` that is up, or else the default.
@@ -133,40 +130,6 @@ fn reading_node<'a, 'v>(
         ("", Some(node)) => Ok(node),
         ("", None) => lookup::node(store, &source.default_node),
         (name, _) => lookup::node(store, name),
-    }
-}
-
-fn repository_name(volume: &Volume) -> String {
-    match volume.per_node {
-        true => format!("{}@{}", volume.name, volume.node_name.replace('/', "_")),
-        false => volume.name.clone(),
-    }
-}
-
-/// Validates the policy's repository and returns that of one volume below it.
-fn own_repository(
-    store: &Store,
-    policy: &BackupPolicy,
-    name: &str,
-) -> Result<BackupRepository, PolicyError> {
-    let repository = policy.repository.clone().unwrap_or_default();
-    policy::check_repository(&repository, |secret| {
-        store.newest_payload(PayloadKind::Secret, secret).is_some()
-    })?;
-    let location = format!("{}/{name}", repository.location.trim_end_matches('/'));
-    Ok(BackupRepository { location, ..repository })
-}
-
-fn secrets(store: &Store, repository: &BackupRepository) -> BackupSecrets {
-    let data = |name: &str| {
-        store
-            .newest_payload(PayloadKind::Secret, name)
-            .map(|secret| secret.data.to_vec())
-            .unwrap_or_default()
-    };
-    BackupSecrets {
-        password: data(&repository.password_secret),
-        credentials: data(&repository.credentials_secret),
     }
 }
 

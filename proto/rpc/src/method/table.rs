@@ -12,6 +12,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Alerts", ALERTS),
     ("shoal.v1.Audit", AUDIT),
     ("shoal.v1.BackupRuns", BACKUP_RUNS),
+    ("shoal.v1.BackupPolicies", BACKUP_POLICIES),
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
     ("shoal.v1.StateBackups", STATE_BACKUPS),
@@ -58,6 +59,14 @@ const BACKUP_RUNS: &[Method] = &[
     rpc("StartBackupRun", Operator, Leader).deployer().audit(Audit::Tokens),
     rpc("GetBackupRun", Operator, Manager).idempotent().deployer(),
     rpc("ListBackups", Operator, Leader).idempotent().deployer().cancel_on_disconnect(),
+];
+
+const BACKUP_POLICIES: &[Method] = &[
+    // An interrupted call must not create a key that the user never sees.
+    rpc("SetBackupPolicy", Operator, Leader).audit(Audit::Always).cancel_on_disconnect(),
+    rpc("GetBackupPolicy", Operator, Manager).viewer(),
+    rpc("RemoveBackupPolicy", Operator, Leader).audit(Audit::Always),
+    rpc("GetBackupKey", Operator, Leader).audit(Audit::Always),
 ];
 
 const BLOBS: &[Method] = &[rpc("ReadBlob", Permission::Node, Local)];

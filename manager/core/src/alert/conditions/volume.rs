@@ -30,8 +30,7 @@ impl Scan<'_> {
         }
         let is_abandoned = !volume.users.is_empty()
             && volume.services().all(|name| store.service_by_name(name).is_none());
-        if has_policy(store, &volume.source) || self.is_recent(backup.attempted_at) && !is_abandoned
-        {
+        if has_policy(store, volume) || self.is_recent(backup.attempted_at) && !is_abandoned {
             let (subject, cause) = (self.volume_subject(volume), Cause::of_backup(volume));
             let step = next_step::failed_backup(store, volume);
             self.report_failure(BackupFailed, subject, "was not backed up", &cause, &step);

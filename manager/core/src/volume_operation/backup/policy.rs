@@ -1,52 +1,31 @@
-//! Finds and validates the backup policies that stacks declare.
+//! Decides how each volume is backed up: by the cluster's policy, overridden key by key by the
+//! volume's `x-shoal-backup`. See decision 0089.
 
-use std::time::SystemTime;
+mod cluster;
+mod coverage;
+mod repository;
+mod storage;
+mod validate;
 
-use shoal_proto::api::time::std_duration;
-use shoal_proto::v1::{self, BackupPolicy, BackupRepository, PayloadKind, StackSpec};
+use std::sync::Arc;
+
+use shoal_proto::v1::{self, BackupPolicy, BackupRepository};
+use shoal_proto::volume::describe;
+
+pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
+pub use coverage::coverage;
+pub use repository::{cluster_repository, keyed_repository, repository_name, secrets};
+pub use storage::{Exclusion, needs_admin};
+pub(crate) use validate::check_stack;
+pub use validate::{PolicyError, check_location};
 
 use crate::cron_schedule::{Schedule, ScheduleError};
-use crate::store::{Stack, Store};
+use crate::store::{Stack, Store, Volume};
 
-/// The retention rules, named after the `--keep-*` options of `restic forget`.
-const KEEP_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
-
-/// A missing or invalid backup policy.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs)] // the messages describe the variants
-pub enum PolicyError {
-    #[error(
-        "no deployed stack has x-shoal-backup for volume {0}; add it, or use --repository and \
-         --password-secret"
-    )]
-    Missing(String),
-    // The location is not quoted, because it may contain a password.
-    #[error(
-        "invalid backup repository: expected an absolute directory, or \
-         s3:[https://]HOST/BUCKET[/PREFIX] without credentials"
-    )]
-    Location,
-    #[error(
-        "the backup repository needs the secret {0:?}, which does not exist; create it with \"ctl secret create\""
-    )]
-    Secret(String),
-    #[error(transparent)]
-    Schedule(#[from] ScheduleError),
-    #[error("invalid retention rule {0:?}: expected a count of at least 1 for one of {rules}", rules = KEEP_RULES.join(", "))]
-    Keep(String),
-    #[error("the dump command is empty")]
-    EmptyDump,
-    #[error("a dump needs a running container; remove either dump or stop")]
-    DumpAndStop,
-    #[error("the timeout must be longer than 0s")]
-    Timeout,
-    #[error("stack {0} already has a backup policy for this volume")]
-    Duplicate(String),
-}
-
-/// Returns every policy, with its stack and the volume name that the stack declares.
-pub(super) fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupPolicy)> {
-    store.stacks().filter(|stack| !stack.removing).flat_map(|stack| {
+/// Returns every `x-shoal-backup` outside clones, with its stack and its volume name or host path.
+pub fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupPolicy)> {
+    let stacks = store.stacks().filter(|one| !one.removing && one.spec.clone_origin.is_none());
+    stacks.flat_map(|stack| {
         let volumes = stack.spec.volumes.iter();
         volumes.filter_map(move |volume| {
             Some((&**stack, volume.name.as_str(), volume.backup.as_ref()?))
@@ -54,27 +33,125 @@ pub(super) fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupP
     })
 }
 
-/// Returns whether a stack declares a policy for the volume.
-pub(crate) fn has_policy(store: &Store, volume: &str) -> bool {
-    all(store).any(|(_, name, _)| name == volume)
+/// Returns the `x-shoal-backup` of a mount source. If stacks disagree about a host path, a stack
+/// that backs it up wins.
+#[must_use]
+pub fn declared<'a>(store: &'a Store, source: &str) -> Option<(&'a Stack, &'a BackupPolicy)> {
+    declared_in(store, source, |_| true)
 }
 
-/// Returns the policy of a declared volume. The retention rules do not apply to a `repository` that
-/// overrides the policy's.
-pub(super) fn effective(
+/// Returns the `x-shoal-backup` of a record. Only the stacks that use a host path on the record's
+/// node decide about it.
+#[must_use]
+pub fn declared_for<'a>(
+    store: &'a Store,
+    volume: &Volume,
+) -> Option<(&'a Stack, &'a BackupPolicy)> {
+    declared_in(store, &volume.source, |stack| {
+        !volume.is_path() || storage::users(store, volume).any(|user| user.stack == Some(stack.id))
+    })
+}
+
+fn declared_in<'a>(
+    store: &'a Store,
+    source: &str,
+    is_relevant: impl Fn(&Stack) -> bool,
+) -> Option<(&'a Stack, &'a BackupPolicy)> {
+    let is_same = |name: &str| std::path::Path::new(name) == std::path::Path::new(source);
+    let found = all(store).filter(|(stack, name, _)| is_same(name) && is_relevant(stack));
+    found.map(|(stack, _, policy)| (stack, policy)).min_by_key(|(_, policy)| policy.disabled)
+}
+
+/// Returns the policy for a backup of `volume`, with the volume's own repository. A `repository`
+/// that a user has named takes precedence, also over an exclusion, and has no retention rules.
+///
+/// # Errors
+/// Fails if no policy covers the volume, or if the repository is invalid.
+pub fn effective(
     store: &Store,
-    volume: &str,
+    volume: &Volume,
     repository: Option<&BackupRepository>,
 ) -> Result<BackupPolicy, PolicyError> {
-    let declared =
-        all(store).find(|(_, name, _)| *name == volume).map(|(.., policy)| policy.clone());
-    let Some(repository) = repository else {
-        return declared.ok_or_else(|| PolicyError::Missing(volume.to_owned()));
+    let own = declared_for(store, volume).map(|(_, policy)| policy);
+    if repository.is_none() {
+        if let Some(reason) = storage::exclusion(store, volume, own) {
+            return Err(PolicyError::Excluded { subject: volume.to_string(), reason });
+        }
+        if cluster_policy(store).is_none() && own.is_none_or(|own| own.repository.is_none()) {
+            return Err(PolicyError::Missing(volume.to_string()));
+        }
+    }
+    for_restore(store, &volume.name, Some(volume), repository)
+}
+
+/// Returns the policy for reading the backups of the volume `name`. Unlike [`effective`], it needs
+/// no record, and also succeeds after the volume was excluded or the cluster's policy was removed.
+///
+/// # Errors
+/// Fails if no repository is known, or if it is invalid.
+pub fn for_restore(
+    store: &Store,
+    name: &str,
+    volume: Option<&Volume>,
+    repository: Option<&BackupRepository>,
+) -> Result<BackupPolicy, PolicyError> {
+    let own = volume.map_or_else(|| declared(store, name), |volume| declared_for(store, volume));
+    let mut policy = match own.filter(|(_, own)| !own.disabled) {
+        Some((_, own)) => own.clone(),
+        None => BackupPolicy {
+            pause: validate::require_upgrade(store).is_ok(),
+            ..BackupPolicy::default()
+        },
     };
-    let mut policy = declared.unwrap_or_default();
-    policy.repository = Some(repository.clone());
-    policy.keep.clear();
+    if let Some(repository) = repository {
+        policy.repository = Some(repository.clone());
+        policy.keep.clear();
+    }
+    if let Some(cluster) = cluster_policy(store) {
+        inherit(&mut policy, cluster);
+    }
+    let directory = volume.map_or_else(|| name.to_owned(), repository_name);
+    policy.repository = Some(match &policy.repository {
+        Some(parent) => repository::below(store, parent, &directory)?,
+        None => repository::of_volume(store, &directory)
+            .ok_or_else(|| PolicyError::Missing(describe(name)))?,
+    });
     Ok(policy)
+}
+
+/// Fills the keys that `policy` omits. The cluster's retention rules never reach into another
+/// repository, where omitting them keeps all snapshots.
+fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
+    let shares_repository = policy.repository.is_none();
+    if policy.schedule.is_empty() || (shares_repository && policy.time_zone.is_empty()) {
+        policy.time_zone.clone_from(&cluster.time_zone);
+    }
+    if policy.schedule.is_empty() {
+        policy.schedule.clone_from(&cluster.schedule);
+    }
+    if shares_repository && policy.keep.is_empty() {
+        policy.keep.clone_from(&cluster.keep);
+    }
+    policy.timeout = policy.timeout.or(cluster.timeout);
+    policy.max_pause = policy.max_pause.or(cluster.max_pause);
+}
+
+/// Returns the volumes with data that a backup of the cluster includes, with their policies.
+#[must_use]
+pub fn covered(store: &Store) -> Vec<(&Arc<Volume>, BackupPolicy)> {
+    let volumes = store.volumes().filter(|one| storage::has_data(one) && is_in_use(store, one));
+    volumes.filter_map(|volume| Some((volume, effective(store, volume, None).ok()?))).collect()
+}
+
+/// Returns whether a service mounts the volume, or a stack still declares its policy.
+fn is_in_use(store: &Store, volume: &Volume) -> bool {
+    storage::users(store, volume).next().is_some() || declared_for(store, volume).is_some()
+}
+
+/// Returns whether a policy covers the volume.
+#[must_use]
+pub fn has_policy(store: &Store, volume: &Volume) -> bool {
+    is_in_use(store, volume) && effective(store, volume, None).is_ok()
 }
 
 /// Describes the policies that need a secret.
@@ -93,7 +170,10 @@ pub(crate) fn repositories_using<'a>(
     secret: &'a str,
 ) -> impl Iterator<Item = (&'a str, &'a BackupRepository)> {
     let running = store.volumes().filter_map(|volume| {
-        Some((volume.name.as_str(), volume.running_operation()?.backup.as_ref()?.policy.as_ref()?))
+        Some((
+            volume.name.as_str(),
+            volume.running_operation()?.job(&volume.name)?.policy.as_ref()?,
+        ))
     });
     let policies = all(store).map(|(_, volume, policy)| (volume, policy)).chain(running);
     policies
@@ -107,70 +187,11 @@ fn secret_names(repository: &BackupRepository) -> impl Iterator<Item = &String> 
 }
 
 /// Returns the policy's schedule, or `None` if backups are only started by hand.
-pub(super) fn schedule(policy: &BackupPolicy) -> Result<Option<Schedule>, ScheduleError> {
+pub(crate) fn schedule(policy: &BackupPolicy) -> Result<Option<Schedule>, ScheduleError> {
     let (cron, time_zone) = (policy.schedule.clone(), policy.time_zone.clone());
     let spec = v1::Schedule { cron, time_zone, ..v1::Schedule::default() };
     (!spec.cron.is_empty()).then(|| Schedule::from_spec(&spec)).transpose()
 }
 
-/// Validates the policies of a stack that is being deployed. An error comes with the volume's name.
-pub(crate) fn check_stack(
-    store: &Store,
-    spec: &StackSpec,
-    now: SystemTime,
-) -> Result<(), (String, PolicyError)> {
-    let is_declared = |secret: &str| {
-        let mut payloads = spec.payloads.iter().flat_map(|payload| &payload.spec);
-        payloads.any(|payload| payload.kind() == PayloadKind::Secret && payload.name == secret)
-    };
-    for volume in &spec.volumes {
-        let Some(policy) = &volume.backup else { continue };
-        let other = all(store)
-            .find(|(stack, name, _)| *name == volume.name && stack.spec.name != spec.name);
-        let checked = match other {
-            Some((stack, ..)) => Err(PolicyError::Duplicate(stack.spec.name.clone())),
-            None => check_repository(&policy.repository.clone().unwrap_or_default(), is_declared),
-        };
-        checked.and_then(|()| check(policy, now)).map_err(|error| (volume.name.clone(), error))?;
-    }
-    Ok(())
-}
-
-fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), PolicyError> {
-    if let Some(schedule) = schedule(policy)? {
-        schedule.check(now)?;
-    }
-    for (rule, count) in &policy.keep {
-        if *count == 0 || !KEEP_RULES.contains(&rule.as_str()) {
-            return Err(PolicyError::Keep(rule.clone()));
-        }
-    }
-    if policy.timeout.is_some_and(|timeout| std_duration(&timeout).is_zero()) {
-        return Err(PolicyError::Timeout);
-    }
-    match &policy.dump {
-        Some(dump) if dump.command.is_empty() => Err(PolicyError::EmptyDump),
-        Some(_) if policy.stop => Err(PolicyError::DumpAndStop),
-        _ => Ok(()),
-    }
-}
-
-pub(super) fn check_repository(
-    repository: &BackupRepository,
-    secret_exists: impl Fn(&str) -> bool,
-) -> Result<(), PolicyError> {
-    let location = &repository.location;
-    let is_valid = match location.strip_prefix("s3:") {
-        None => location.starts_with('/'),
-        Some(url) => {
-            let address = url.trim_start_matches("https://").trim_start_matches("http://");
-            let parts = address.split_once('/').filter(|_| !address.contains('@'));
-            parts.is_some_and(|(host, bucket)| !host.is_empty() && !bucket.is_empty())
-        }
-    };
-    if !is_valid || location.contains(char::is_control) {
-        return Err(PolicyError::Location);
-    }
-    let missing = secret_names(repository).find(|name| !secret_exists(name));
-    missing.map_or(Ok(()), |name| Err(PolicyError::Secret(name.clone())))
-}
+#[cfg(test)]
+mod tests;

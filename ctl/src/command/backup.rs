@@ -1,0 +1,28 @@
+//! `ctl backup`: the cluster's backup policy and its backups.
+
+pub(super) mod policy;
+mod secrets;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+pub(super) use secrets::{read_credentials, read_recovery_key};
+
+use crate::client::Client;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Manage the policy that backs up the cluster state, local images and volumes
+    #[command(subcommand)]
+    Policy(policy::Command),
+    /// Print the recovery key, or the restic password of a volume
+    Key(secrets::Key),
+}
+
+pub(super) async fn run(client: &Client, command: BackupCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BackupCommand::Policy(command) => policy::run(client, command).await,
+        BackupCommand::Key(args) => secrets::print_key(client, args).await,
+    }
+}

@@ -1,0 +1,208 @@
+//! `ctl backup policy`: sets, shows and removes the cluster's backup policy.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use shoal_proto::ProtoDuration;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::backup_policies_client::BackupPoliciesClient;
+use shoal_proto::v1::{
+    BackupCoverage, BackupPolicy, BackupRepository, GetBackupPolicyRequest,
+    RemoveBackupPolicyRequest, SetBackupPolicyRequest,
+};
+
+use super::{read_credentials, read_recovery_key};
+use crate::client::Client;
+use crate::command::cluster;
+use crate::ui::{confirm, output};
+
+/// Maximum number of gaps that `ctl status` lists.
+const MAX_STATUS_GAPS: usize = 10;
+const NO_POLICY: &str = "no cluster policy; set one with \"ctl backup policy set\"";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Create or change the backup policy
+    ///
+    /// The policy covers the cluster state, the images that no registry has, and the services'
+    /// local volumes and writable project directories. The first use prints the recovery key to
+    /// the standard output. Settings that are not given keep their values.
+    Set(Box<Set>),
+    /// Show the backup policy and what it does not cover
+    #[command(visible_alias = "inspect")]
+    Show {
+        /// Output format
+        #[arg(long, value_parser = ["text", "json"], default_value = "text")]
+        format: String,
+    },
+    /// Remove the backup policy, but keep its snapshots and its recovery key
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Set {
+    /// Location of the backups: s3:URL/BUCKET, or an existing directory that all nodes share
+    #[arg(value_name = "REPOSITORY")]
+    repository: Option<String>,
+    /// Back up at the times of this cron expression (initially "0 3 * * *")
+    #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
+    schedule: Option<String>,
+    /// Time zone of the schedule (initially UTC)
+    #[arg(long, value_name = "ZONE", value_parser = NonEmptyStringValueParser::new())]
+    time_zone: Option<String>,
+    /// Replace the retention rules, or keep "all" (initially last=3,daily=7,weekly=4,monthly=6)
+    #[arg(long, value_name = "RULE=COUNT", value_delimiter = ',')]
+    keep: Vec<String>,
+    /// Pause or stop a service for at most this long (initially 30s)
+    #[arg(long, value_name = "DURATION", value_parser = cluster::time)]
+    max_pause: Option<ProtoDuration>,
+    /// Fail the backup of a volume after this long (initially 12h)
+    #[arg(long, value_name = "DURATION", value_parser = cluster::time)]
+    timeout: Option<ProtoDuration>,
+    /// Read the S3 credentials from NAME=VALUE lines ("-" for stdin); a new repository defaults to
+    /// the AWS variables of the environment
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Read the key of a repository that already has backups ("-" for stdin)
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+}
+
+impl Set {
+    fn into_request(self) -> anyhow::Result<SetBackupPolicyRequest> {
+        let rules = self.keep.iter().filter(|text| *text != "all").map(|text| {
+            let rule = text
+                .split_once('=')
+                .and_then(|(rule, count)| Some((rule.to_owned(), count.parse::<u32>().ok()?)));
+            rule.with_context(|| {
+                format!("invalid --keep {text:?}: expected RULE=COUNT, such as daily=7, or \"all\"")
+            })
+        });
+        let policy = BackupPolicy {
+            repository: self
+                .repository
+                .map(|location| BackupRepository { location, ..BackupRepository::default() }),
+            schedule: self.schedule.unwrap_or_default(),
+            time_zone: self.time_zone.unwrap_or_default(),
+            keep: rules.collect::<anyhow::Result<_>>()?,
+            max_pause: self.max_pause,
+            timeout: self.timeout,
+            ..BackupPolicy::default()
+        };
+        let credentials =
+            self.credentials_file.map(|file| read_credentials(Some(&file))).transpose()?;
+        let key = read_recovery_key(self.recovery_key_file.as_deref())?;
+        // The environment may hold the user's personal credentials, so send them only if needed.
+        let names_bucket = policy.repository.iter().any(|one| one.location.starts_with("s3:"));
+        Ok(SetBackupPolicyRequest {
+            default_credentials: match names_bucket && credentials.is_none() {
+                true => read_credentials(None)?,
+                false => Vec::new(),
+            },
+            policy: Some(policy),
+            credentials,
+            recovery_key: key.map(|key| key.expose().to_owned()).unwrap_or_default(),
+            keep_all: self.keep.iter().any(|text| text == "all"),
+        })
+    }
+}
+
+pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<ExitCode> {
+    let mut policies = BackupPoliciesClient::new(client.transport());
+    match command {
+        Command::Set(args) => {
+            let response = policies.set_backup_policy(args.into_request()?).await?.into_inner();
+            describe(&response.coverage.unwrap_or_default()).into_iter().for_each(output::note);
+            output::warnings(&response.warnings);
+            if response.started {
+                output::note("The first backup is starting; follow it with \"ctl backup ls\".");
+            }
+            if response.recovery_key.is_empty() {
+                output::note(
+                    "No new recovery key was created; \"ctl backup key\" prints the key in use.",
+                );
+            } else {
+                output::note(
+                    "Store this recovery key outside the cluster. No backup can be read without it:",
+                );
+                output::line(response.recovery_key)?;
+            }
+        }
+        Command::Show { format } => {
+            let coverage =
+                policies.get_backup_policy(GetBackupPolicyRequest {}).await?.into_inner();
+            match format.as_str() {
+                "json" => output::document(&output::api(&coverage))?,
+                _ => describe(&coverage).into_iter().try_for_each(output::line)?,
+            }
+        }
+        Command::Rm { force } => {
+            confirm::accept("stop the cluster's scheduled backups", force)?;
+            policies.remove_backup_policy(RemoveBackupPolicyRequest {}).await?;
+            output::note("Removed the backup policy. Its snapshots can still be restored.");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn location(policy: &BackupPolicy) -> &str {
+    policy.repository.as_ref().map_or("", |repository| &repository.location)
+}
+
+fn covered(coverage: &BackupCoverage) -> String {
+    let state = if coverage.policy.is_some() { "cluster state, local images and " } else { "" };
+    format!("{state}{} volume{}", coverage.covered, if coverage.covered == 1 { "" } else { "s" })
+}
+
+fn describe(coverage: &BackupCoverage) -> Vec<String> {
+    let mut rows = Vec::new();
+    if let Some(policy) = &coverage.policy {
+        let zone = if policy.time_zone.is_empty() { "UTC" } else { &policy.time_zone };
+        let rules: Vec<_> =
+            policy.keep.iter().map(|(rule, count)| format!("{rule}={count}")).collect();
+        rows.push(("Repository:", location(policy).to_owned()));
+        rows.push(("Schedule:", format!("{} ({zone})", policy.schedule)));
+        rows.push(("Keep:", if rules.is_empty() { "all".to_owned() } else { rules.join(",") }));
+        for (label, limit) in [("Max pause:", policy.max_pause), ("Timeout:", policy.timeout)] {
+            rows.extend(limit.map(|limit| (label, format!("{:?}", std_duration(&limit)))));
+        }
+    } else {
+        rows.push(("Repository:", NO_POLICY.to_owned()));
+    }
+    rows.push(("Covered:", covered(coverage)));
+    rows.extend(
+        coverage
+            .gaps
+            .iter()
+            .map(|gap| ("Not covered:", format!("{}: {}", gap.subject, gap.reason))),
+    );
+    if coverage.omitted_gaps > 0 {
+        rows.push(("Not covered:", format!("{} more", coverage.omitted_gaps)));
+    }
+    rows.into_iter().map(|(label, value)| format!("{label:<13}{value}")).collect()
+}
+
+/// Prints the lines about backups in `ctl status`.
+pub(crate) fn print_status(coverage: &BackupCoverage) -> anyhow::Result<()> {
+    match &coverage.policy {
+        Some(policy) => {
+            output::line(format!("Backups:   {} to {}", covered(coverage), location(policy)))?
+        }
+        None => output::line(format!("Backups:   {NO_POLICY}"))?,
+    }
+    for gap in coverage.gaps.iter().take(MAX_STATUS_GAPS) {
+        output::line(format!("           not covered: {}: {}", gap.subject, gap.reason))?;
+    }
+    match coverage.gaps.len().saturating_sub(MAX_STATUS_GAPS) + coverage.omitted_gaps as usize {
+        0 => Ok(()),
+        more => output::line(format!("           and {more} more; see \"ctl backup policy show\"")),
+    }
+}

@@ -1,0 +1,161 @@
+//! Reads and changes the cluster's policy. No change discards a recovery key.
+
+use std::time::SystemTime;
+
+use shoal_proto::v1::{
+    BackupPolicy, BackupRepository, ClusterBackupConfig, ClusterRepository, ClusterState,
+    SetBackupPolicyRequest,
+};
+use shoal_proto::volume::recovery_key::RecoveryKey;
+
+use super::{PolicyError, validate};
+use crate::clock_random::Context;
+use crate::store::Store;
+
+const DEFAULT_SCHEDULE: &str = "0 3 * * *";
+/// `last` keeps a backup by hand from deleting the scheduled backup of the same day.
+const DEFAULT_KEEP: [(&str, u32); 4] = [("last", 3), ("daily", 7), ("weekly", 4), ("monthly", 6)];
+const MAX_CREDENTIALS_BYTES: usize = 16 << 10;
+
+/// Returns the stored policy and recovery keys, if a policy was ever set.
+#[must_use]
+pub fn config(store: &Store) -> Option<&ClusterBackupConfig> {
+    store.cluster()?.state.backup.as_ref()
+}
+
+/// Returns the cluster's policy.
+#[must_use]
+pub fn cluster_policy(store: &Store) -> Option<&BackupPolicy> {
+    config(store)?.policy.as_ref()
+}
+
+/// Makes `location` the policy's location, and stores the secrets that open it.
+pub fn use_repository(
+    state: &mut ClusterState,
+    location: &str,
+    credentials: Vec<u8>,
+    key: &RecoveryKey,
+) {
+    let config = state.backup.get_or_insert_default();
+    let (location, recovery_key) =
+        (location.trim_end_matches('/').to_owned(), key.expose().to_owned());
+    if let Some(policy) = &mut config.policy {
+        policy.repository.get_or_insert_default().location.clone_from(&location);
+    }
+    let is_same =
+        |old: &ClusterRepository| old.location == location && old.recovery_key == recovery_key;
+    let network_directory =
+        config.repositories.iter().any(|old| is_same(old) && old.network_directory);
+    config.repositories.retain(|old| !is_same(old));
+    config.repositories.push(ClusterRepository {
+        location,
+        credentials,
+        recovery_key,
+        network_directory,
+    });
+}
+
+/// A validated change of the policy, whose repository the caller must test before applying it.
+pub struct PolicyUpdate {
+    policy: BackupPolicy,
+    /// The location of the repositories.
+    pub location: String,
+    /// The S3 credentials.
+    pub credentials: Vec<u8>,
+    /// The key for the location.
+    pub key: RecoveryKey,
+    /// Whether the cluster has used another key at this location.
+    pub replaces_key: bool,
+    /// Whether the location is a directory on a network filesystem. Set by the caller.
+    pub network_directory: bool,
+}
+
+impl PolicyUpdate {
+    /// Merges `request` into the current policy. `new_key` is used if there is no other key.
+    ///
+    /// # Errors
+    /// Fails if the result is invalid or a manager is outdated.
+    pub fn new(
+        store: &Store,
+        request: &SetBackupPolicyRequest,
+        new_key: &RecoveryKey,
+        now: SystemTime,
+    ) -> Result<Self, PolicyError> {
+        validate::require_upgrade(store)?;
+        let known = config(store).map_or(&[][..], |config| &config.repositories);
+        let given = request.policy.as_ref().and_then(|policy| policy.repository.as_ref());
+        let location =
+            given.map(|given| &given.location).or(known.last().map(|last| &last.location));
+        let location = location.ok_or(PolicyError::NoClusterPolicy)?.trim_end_matches('/');
+        validate::check_location(location)?;
+        let policy = merge(cluster_policy(store), request)?;
+        validate::check(&policy, now)?;
+
+        let here = known.iter().rfind(|one| one.location == location);
+        let key: RecoveryKey = match (request.recovery_key.as_str(), here.or(known.last())) {
+            ("", None) => new_key.clone(),
+            ("", Some(stored)) => stored.recovery_key.parse()?,
+            (text, _) => text.parse()?,
+        };
+        let credentials = request.credentials.as_ref().or(here.map(|here| &here.credentials));
+        let credentials = credentials.unwrap_or(&request.default_credentials);
+        if credentials.len() > MAX_CREDENTIALS_BYTES {
+            return Err(PolicyError::Invalid("the credentials must not be larger than 16 KiB"));
+        }
+        Ok(Self {
+            policy,
+            location: location.to_owned(),
+            credentials: if location.starts_with('/') { Vec::new() } else { credentials.clone() },
+            replaces_key: here.is_some_and(|here| here.recovery_key != key.expose()),
+            key,
+            network_directory: false,
+        })
+    }
+
+    /// Stores the policy in `state`.
+    pub fn apply(&self, state: &mut ClusterState, context: &Context<'_>) {
+        let config = state.backup.get_or_insert_default();
+        (config.policy, config.updated_at) = (Some(self.policy.clone()), Some(context.stamp()));
+        use_repository(state, &self.location, self.credentials.clone(), &self.key);
+        if let Some(current) = state.backup.as_mut().and_then(|one| one.repositories.last_mut()) {
+            current.network_directory = self.network_directory;
+        }
+    }
+}
+
+/// Returns the `current` or default settings with those of the request, without a repository.
+fn merge(
+    current: Option<&BackupPolicy>,
+    request: &SetBackupPolicyRequest,
+) -> Result<BackupPolicy, PolicyError> {
+    let mut policy = request.policy.clone().unwrap_or_default();
+    let secrets = BackupRepository {
+        location: String::new(),
+        ..policy.repository.take().unwrap_or_default()
+    };
+    let has_method = policy.stop || policy.pause || policy.dump.is_some() || policy.load.is_some();
+    if has_method || policy.disabled || secrets != BackupRepository::default() {
+        return Err(PolicyError::Invalid(
+            "the cluster's policy can only have a location, schedule, time_zone, keep, timeout \
+             and max_pause; set other keys with x-shoal-backup",
+        ));
+    }
+    if request.keep_all && !policy.keep.is_empty() {
+        return Err(PolicyError::Invalid(
+            "keeping all snapshots cannot be combined with other retention rules",
+        ));
+    }
+    let mut base = current.cloned().unwrap_or_else(|| BackupPolicy {
+        schedule: DEFAULT_SCHEDULE.to_owned(),
+        keep: DEFAULT_KEEP.map(|(rule, count)| (rule.to_owned(), count)).into(),
+        ..BackupPolicy::default()
+    });
+    if request.keep_all {
+        base.keep.clear();
+    }
+    if !policy.time_zone.is_empty() {
+        base.time_zone.clone_from(&policy.time_zone);
+    }
+    super::inherit(&mut policy, &base);
+    Ok(policy)
+}

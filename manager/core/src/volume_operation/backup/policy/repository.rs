@@ -1,0 +1,91 @@
+//! Names the restic repositories and provides their secrets.
+
+use shoal_proto::stable_hash;
+use shoal_proto::v1::{BackupRepository, BackupSecrets, PayloadKind};
+use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
+
+use super::{PolicyError, config, validate};
+use crate::store::{Store, Volume};
+
+/// Maximum number of characters of a file name that appear in the name of its repository.
+const MAX_FILE_NAME_LEN: usize = 40;
+
+/// Returns the directory name of a volume's repository. It does not change when the data moves.
+///
+/// Services can have different data at one host path on different nodes, so the name of a path
+/// includes its first user. It starts with an underscore, which no volume name does.
+#[must_use]
+pub fn repository_name(volume: &Volume) -> String {
+    let name = if volume.is_path() {
+        let file = volume.name.rsplit('/').next().unwrap_or_default().chars();
+        let file: String =
+            file.filter(char::is_ascii_alphanumeric).take(MAX_FILE_NAME_LEN).collect();
+        let service = volume.users.first().map_or("", |user| user.service.as_str());
+        let slot = volume.slot.filter(|slot| slot.0 > 1).map(|slot| format!(".slot{slot}"));
+        format!("_{service}.{file}-{:016x}{}", stable_hash(&volume.name), slot.unwrap_or_default())
+    } else {
+        volume.name.clone()
+    };
+    match volume.per_node {
+        true => format!("{name}@{}", volume.node_name.replace('/', "_")),
+        false => name,
+    }
+}
+
+/// Returns the repository at the path `key_name` below the policy's most recent location.
+#[must_use]
+pub fn keyed_repository(store: &Store, key_name: &str) -> Option<BackupRepository> {
+    let location = format!("{}/{key_name}", config(store)?.repositories.last()?.location);
+    Some(BackupRepository {
+        location,
+        key_name: key_name.to_owned(),
+        ..BackupRepository::default()
+    })
+}
+
+/// Returns the repository of the cluster state and images, even if the policy was removed.
+#[must_use]
+pub fn cluster_repository(store: &Store) -> Option<BackupRepository> {
+    keyed_repository(store, CLUSTER_REPOSITORY)
+}
+
+pub(super) fn of_volume(store: &Store, directory: &str) -> Option<BackupRepository> {
+    keyed_repository(store, &format!("{VOLUME_REPOSITORIES}/{directory}"))
+}
+
+/// Validates a repository that a user has named, and returns that of one volume below it.
+pub(super) fn below(
+    store: &Store,
+    parent: &BackupRepository,
+    directory: &str,
+) -> Result<BackupRepository, PolicyError> {
+    validate::check_repository(parent, |secret| {
+        store.newest_payload(PayloadKind::Secret, secret).is_some()
+    })?;
+    let location = format!("{}/{directory}", parent.location.trim_end_matches('/'));
+    Ok(BackupRepository { location, ..parent.clone() })
+}
+
+/// Returns the password and the credentials of a repository. Unknown secrets are empty.
+#[must_use]
+pub fn secrets(store: &Store, repository: &BackupRepository) -> BackupSecrets {
+    if !repository.key_name.is_empty() {
+        return derived_secrets(store, repository).unwrap_or_default();
+    }
+    let data = |name: &str| {
+        let secret = store.newest_payload(PayloadKind::Secret, name);
+        secret.map(|secret| secret.data.to_vec()).unwrap_or_default()
+    };
+    BackupSecrets {
+        password: data(&repository.password_secret),
+        credentials: data(&repository.credentials_secret),
+    }
+}
+
+/// Selects the secrets by location, because the policy may change during an operation.
+fn derived_secrets(store: &Store, repository: &BackupRepository) -> Option<BackupSecrets> {
+    let location = repository.location.strip_suffix(&repository.key_name)?.strip_suffix('/')?;
+    let known = config(store)?.repositories.iter().rfind(|known| known.location == location)?;
+    let password = known.recovery_key.parse::<RecoveryKey>().ok()?.password(&repository.key_name);
+    Some(BackupSecrets { password: password.into_bytes(), credentials: known.credentials.clone() })
+}

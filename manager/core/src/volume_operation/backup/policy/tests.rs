@@ -1,0 +1,1 @@
+//! Tests of the effective policy, the recovery keys and the coverage.

@@ -1,0 +1,172 @@
+//! Validates backup policies.
+
+use std::time::SystemTime;
+
+use shoal_proto::Feature;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::{BackupPolicy, BackupRepository, PayloadKind, StackSpec, StackVolume};
+use shoal_proto::volume::recovery_key::RecoveryKeyError;
+
+use super::{all, schedule, secret_names};
+use crate::cron_schedule::ScheduleError;
+use crate::store::Store;
+use crate::upgrade::cluster_protocol;
+
+/// Maximum length of a repository's location, in bytes.
+const MAX_LOCATION_LEN: usize = 1024;
+/// The retention rules, named after the `--keep-*` options of `restic forget`.
+const KEEP_RULES: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+/// A missing or invalid backup policy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum PolicyError {
+    #[error(
+        "{0} has no backup policy; run \"ctl backup policy set\", or use --repository and \
+         --password-secret"
+    )]
+    Missing(String),
+    #[error("{subject} is not backed up: {reason}")]
+    Excluded { subject: String, reason: super::Exclusion },
+    #[error("the cluster has no backup policy; run \"ctl backup policy set REPOSITORY\"")]
+    NoClusterPolicy,
+    #[error(
+        "these backup settings need all managers to be upgraded; until then, use x-shoal-backup \
+         on a named volume with a repository and either dump or stop"
+    )]
+    OutdatedManagers,
+    #[error(transparent)]
+    RecoveryKey(#[from] RecoveryKeyError),
+    #[error("{0}")]
+    Invalid(&'static str),
+    // The location is not quoted, because it may contain a password.
+    #[error(
+        "invalid backup repository: expected an absolute directory, or \
+         s3:[https://]HOST/BUCKET[/PREFIX] without credentials"
+    )]
+    Location,
+    #[error(
+        "the backup repository needs the secret {0:?}, which does not exist; create it with \"ctl secret create\""
+    )]
+    Secret(String),
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
+    #[error("invalid retention rule {0:?}: expected a count of at least 1 for one of {rules}", rules = KEEP_RULES.join(", "))]
+    Keep(String),
+    #[error("the dump command is empty")]
+    EmptyDump,
+    #[error("a dump needs a running container; remove either dump or stop")]
+    DumpAndStop,
+    #[error("the timeout must be longer than 0s")]
+    Timeout,
+    #[error("stack {0} already has a backup policy for this volume")]
+    Duplicate(String),
+}
+
+/// Validates the policies of a stack that is being deployed. An error comes with the volume's name.
+pub(crate) fn check_stack(
+    store: &Store,
+    spec: &StackSpec,
+    now: SystemTime,
+) -> Result<(), (String, PolicyError)> {
+    spec.volumes.iter().try_for_each(|volume| {
+        check_declared(store, spec, volume, now).map_err(|error| (volume.name.clone(), error))
+    })
+}
+
+fn check_declared(
+    store: &Store,
+    spec: &StackSpec,
+    volume: &StackVolume,
+    now: SystemTime,
+) -> Result<(), PolicyError> {
+    let Some(policy) = &volume.backup else { return Ok(()) };
+    let has_new_keys =
+        policy.pause || policy.disabled || policy.max_pause.is_some() || policy.load.is_some();
+    if has_new_keys || policy.repository.is_none() || volume.is_path() {
+        require_upgrade(store)?;
+    }
+    // Stacks may mount the same path on different nodes.
+    let mut others = all(store).filter(|(stack, ..)| stack.spec.name != spec.name);
+    if !volume.is_path()
+        && spec.clone_origin.is_none()
+        && let Some((stack, ..)) = others.find(|(_, name, _)| *name == volume.name)
+    {
+        return Err(PolicyError::Duplicate(stack.spec.name.clone()));
+    }
+    if let Some(repository) = &policy.repository {
+        check_repository(repository, |secret| {
+            let mut payloads = spec.payloads.iter().flat_map(|payload| &payload.spec);
+            payloads.any(|payload| payload.kind() == PayloadKind::Secret && payload.name == secret)
+        })?;
+    }
+    check(policy, now)
+}
+
+pub(super) fn require_upgrade(store: &Store) -> Result<(), PolicyError> {
+    let is_upgraded = Feature::ClusterBackups.is_in(cluster_protocol(store));
+    is_upgraded.then_some(()).ok_or(PolicyError::OutdatedManagers)
+}
+
+pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), PolicyError> {
+    if let Some(schedule) = schedule(policy)? {
+        schedule.check(now)?;
+    }
+    for (rule, count) in &policy.keep {
+        if *count == 0 || !KEEP_RULES.contains(&rule.as_str()) {
+            return Err(PolicyError::Keep(rule.clone()));
+        }
+    }
+    if policy.timeout.is_some_and(|timeout| std_duration(&timeout).is_zero()) {
+        return Err(PolicyError::Timeout);
+    }
+    if policy.max_pause.is_some_and(|limit| std_duration(&limit).is_zero()) {
+        return Err(PolicyError::Invalid(
+            "max_pause must be longer than 0s; to back up without a pause, use \"stop: false\"",
+        ));
+    }
+    if policy.pause && (policy.stop || policy.dump.is_some()) {
+        return Err(PolicyError::Invalid("pause cannot be combined with stop or dump"));
+    }
+    if policy.load.as_ref().is_some_and(|load| load.command.is_empty()) {
+        return Err(PolicyError::Invalid("the load command is empty"));
+    }
+    match &policy.dump {
+        Some(dump) if dump.command.is_empty() => Err(PolicyError::EmptyDump),
+        Some(_) if policy.stop => Err(PolicyError::DumpAndStop),
+        _ => Ok(()),
+    }
+}
+
+/// Validates a repository that a user has named.
+pub(super) fn check_repository(
+    repository: &BackupRepository,
+    secret_exists: impl Fn(&str) -> bool,
+) -> Result<(), PolicyError> {
+    // It would select the password of any volume, or of the cluster state.
+    if !repository.key_name.is_empty() {
+        return Err(PolicyError::Invalid("key_name of a backup repository must be empty"));
+    }
+    check_location(&repository.location)?;
+    let missing = secret_names(repository).find(|name| !secret_exists(name));
+    missing.map_or(Ok(()), |name| Err(PolicyError::Secret(name.clone())))
+}
+
+/// Validates the location of a repository.
+///
+/// # Errors
+/// Fails unless it is an absolute directory, or an S3 bucket without credentials.
+pub fn check_location(location: &str) -> Result<(), PolicyError> {
+    let is_valid = match location.strip_prefix("s3:") {
+        None => location.starts_with('/'),
+        Some(url) => {
+            let address = url.trim_start_matches("https://").trim_start_matches("http://");
+            let parts = address.split_once('/').filter(|_| !address.contains('@'));
+            parts.is_some_and(|(host, bucket)| !host.is_empty() && !bucket.is_empty())
+        }
+    };
+    if !is_valid || location.contains(char::is_control) || location.len() > MAX_LOCATION_LEN {
+        return Err(PolicyError::Location);
+    }
+    Ok(())
+}
