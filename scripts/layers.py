@@ -23,7 +23,8 @@ LAYERS = {
     " < image secrets_configs network node standalone_container deploy stack_history view watch"
     " < access dispatch stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
-    "agent/engine/src": "host client_disconnect log_driver span < volume log_shipper task_logs < node"
+    "agent/engine/src": "host client_disconnect directory_size log_driver span"
+    " < volume log_shipper task_logs < node"
     " < container < task < standalone < helper < build backup volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",

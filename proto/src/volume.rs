@@ -3,6 +3,7 @@
 pub mod copy_id;
 pub mod node_copy;
 pub mod recovery_key;
+pub mod snapshot;
 
 /// Returns "volume NAME" or "path PATH".
 #[must_use]

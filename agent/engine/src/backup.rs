@@ -1,4 +1,4 @@
-//! Backs up and restores volumes with restic (docs/internals/decisions/0044).
+//! Backs up and restores volumes with restic (docs/internals/decisions/0044 and 0092).
 //!
 //! Every function may be cancelled by dropping its future, and may be repeated. A snapshot holds
 //! either the volume's files in `/data`, or the file `/dump/dump`.
@@ -7,124 +7,32 @@ mod dump;
 mod error;
 mod locks;
 mod restic;
+mod retention;
+mod save;
 mod scratch;
 mod secrets;
 mod snapshots;
+mod watchdog;
 
 use std::path::Path;
 use std::time::Duration;
 
 use shoal_files::free_space::has_free_space;
-use shoal_proto::api::time::std_duration;
-use shoal_proto::v1::{BackupJob, BackupPolicy, BackupSecrets, VolumeSnapshot};
+use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeSnapshot};
+use shoal_proto::volume::snapshot::{SelectError, select};
 
 use super::helper::MountAccess;
 use super::node::Node;
 pub(crate) use error::BackupError;
 use restic::Restic;
+pub(crate) use save::{Backup, Source};
 pub(crate) use scratch::remove_leftovers;
 
 const FILES_DIR: &str = "/data";
 const DUMP_DIR: &str = "/dump";
-/// The host name in all snapshots, so that retention and incremental backups survive a move.
-const HOST: &str = "--host=shoal";
-/// restic's exit code after it has created a snapshot that lacks unreadable files.
-const EXIT_INCOMPLETE: i32 = 3;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// Makes a check read this much randomly chosen data.
+const READ_SAMPLE: &str = "--read-data-subset=256M";
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A volume's repository, opened for a backup.
-pub(crate) struct Backup<'a> {
-    node: &'a Node,
-    restic: Restic<'a>,
-    policy: BackupPolicy,
-}
-
-impl<'a> Backup<'a> {
-    pub(crate) fn open(
-        node: &'a Node,
-        job: &BackupJob,
-        secrets: &BackupSecrets,
-    ) -> Result<Self, BackupError> {
-        let restic = Restic::new(node, location(job), secrets, MountAccess::Write)?;
-        Ok(Self { node, restic, policy: job.policy.clone().unwrap_or_default() })
-    }
-
-    /// Does the work that needs no stopped service: checks or creates the repository, removes stale
-    /// locks and frees the space of deleted snapshots. Returns a warning, if any.
-    pub(crate) async fn prepare(&self) -> Result<Option<String>, BackupError> {
-        let is_new = self.restic.unlock_or_init().await?;
-        if is_new || self.policy.keep.is_empty() {
-            return Ok(None);
-        }
-        let pruned = self.limited(self.restic.run(&["prune", "--quiet"])).await;
-        Ok(pruned.err().map(|error| error.to_string()))
-    }
-
-    /// Creates a snapshot of `volume`, whose files are in `dir`, and applies the retention rules.
-    /// Returns the snapshot's ID, followed by one warning per line.
-    pub(crate) async fn save(
-        &self,
-        volume: &str,
-        dir: &Path,
-        warning: Option<String>,
-    ) -> Result<String, BackupError> {
-        let (id, incomplete) = self.limited(self.snapshot(volume, dir)).await?;
-        let retention = self.limited(self.forget_old()).await.err().map(|error| error.to_string());
-        let lines = [Some(id), incomplete, retention.or(warning)];
-        Ok(lines.into_iter().flatten().collect::<Vec<_>>().join("\n"))
-    }
-
-    async fn snapshot(
-        &self,
-        volume: &str,
-        dir: &Path,
-    ) -> Result<(String, Option<String>), BackupError> {
-        let (source, path) = match &self.policy.dump {
-            None => (dir.to_owned(), FILES_DIR),
-            // Use a file, because restic would save a truncated dump from a pipe as a snapshot.
-            Some(dump) => {
-                let spool = self.restic.scratch.subdir("dump")?;
-                dump::write(self.node, volume, dump, &spool.join("dump")).await?;
-                (spool, DUMP_DIR)
-            }
-        };
-        let tag = format!("--tag={}{}", snapshots::NODE_TAG, self.node.name);
-        let args = ["backup", "--json", "--quiet", HOST, &tag, path];
-        let done =
-            self.restic.output(&args, Some((&source, path, MountAccess::Read)), None).await?;
-        let is_live = !self.policy.stop && self.policy.dump.is_none();
-        match (done.code, snapshots::created_id(&done.stdout)) {
-            (0, Some(id)) => Ok((id, None)),
-            // A running service may delete files while they are being read.
-            (EXIT_INCOMPLETE, Some(id)) if is_live => Ok((id, Some(done.message))),
-            (_, Some(id)) => {
-                self.restic.run(&["forget", "--quiet", &id]).await?;
-                Err(done.into_error())
-            }
-            (_, None) => Err(done.into_error()),
-        }
-    }
-
-    async fn forget_old(&self) -> Result<(), BackupError> {
-        if self.policy.keep.is_empty() {
-            return Ok(());
-        }
-        let rules: Vec<String> =
-            self.policy.keep.iter().map(|(rule, count)| format!("--keep-{rule}={count}")).collect();
-        let mut args = vec!["forget", "--quiet", HOST, "--group-by=host"];
-        args.extend(rules.iter().map(String::as_str));
-        self.restic.run(&args).await.map(drop)
-    }
-
-    async fn limited<T>(
-        &self,
-        work: impl Future<Output = Result<T, BackupError>>,
-    ) -> Result<T, BackupError> {
-        let limit = self.policy.timeout.as_ref().map_or(DEFAULT_TIMEOUT, std_duration);
-        tokio::time::timeout(limit, work).await.map_err(|_| BackupError::Timeout(limit))?
-    }
-}
 
 fn location(job: &BackupJob) -> &str {
     let repository = job.policy.as_ref().and_then(|policy| policy.repository.as_ref());
@@ -140,33 +48,108 @@ pub(crate) async fn list(
     snapshots::list(&Restic::new(node, location, secrets, MountAccess::Read)?).await
 }
 
-/// Restores a snapshot into the empty directory `dir` and verifies the files. Returns its ID.
+/// Restores a snapshot into the empty directory `dir` and verifies the files. A dump becomes the
+/// file `dump`.
 pub(crate) async fn restore(
     node: &Node,
     job: &BackupJob,
     secrets: &BackupSecrets,
     dir: &Path,
-) -> Result<String, BackupError> {
+) -> Result<VolumeSnapshot, BackupError> {
     let restic = Restic::new(node, location(job), secrets, MountAccess::Read)?;
-    let snapshot = snapshots::select(snapshots::list(&restic).await?, &job.snapshot)?;
+    let _reading = restic.local.data.read().await;
+    let listed = snapshots::list(&restic).await?;
+    let snapshot = select(&listed, &job.snapshot, &job.instance)?.clone();
     if snapshot.dump && !job.accept_dump {
         return Err(BackupError::IsDump(snapshot.id));
     }
-    let path = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
+    let root = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
+    download(&restic, &snapshot.id, root, &[], dir).await?;
+    Ok(snapshot)
+}
+
+/// Restores some files of a snapshot into `dir`. `paths` are relative to the saved directory. If
+/// there are none, restores all files.
+pub(crate) async fn extract(
+    node: &Node,
+    location: &str,
+    secrets: &BackupSecrets,
+    snapshot_id: &str,
+    paths: &[&str],
+    dir: &Path,
+) -> Result<(), BackupError> {
+    let restic = Restic::new(node, location, secrets, MountAccess::Read)?;
+    let _reading = restic.local.data.read().await;
+    download(&restic, snapshot_id, FILES_DIR, paths, dir).await
+}
+
+async fn download(
+    restic: &Restic<'_>,
+    id: &str,
+    root: &str,
+    paths: &[&str],
+    dir: &Path,
+) -> Result<(), BackupError> {
     // A forged snapshot can contain other paths than it declares, such as files in /proc.
-    let include = format!("--include={path}");
-    let mut args =
-        vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/", &include, &snapshot.id];
+    let includes: Vec<String> = match paths {
+        [] => vec![format!("--include={root}")],
+        _ => paths.iter().map(|path| format!("--include={root}/{path}")).collect(),
+    };
+    let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/"];
+    args.extend(includes.iter().map(String::as_str));
     // Available since restic 0.15.
     if restic.run(&["restore", "--help"]).await?.contains("--sparse") {
         args.push("--sparse");
     }
-    let files = Some((dir, path, MountAccess::Write));
+    args.extend(["--", id]);
     tokio::select! {
-        done = restic.output(&args, files, None) => done?.success()?,
-        () = until_disk_full(dir) => return Err(BackupError::DiskFull),
-    };
-    Ok(snapshot.id)
+        done = restic.output(&args, Some((dir, root, MountAccess::Write))) => done?.success().map(drop),
+        () = until_disk_full(dir) => Err(BackupError::DiskFull),
+    }
+}
+
+/// Deletes snapshots, whoever owns them. Deletes none unless all exist.
+pub(crate) async fn delete(
+    node: &Node,
+    location: &str,
+    secrets: &BackupSecrets,
+    ids: &[String],
+) -> Result<(), BackupError> {
+    let restic = Restic::new(node, location, secrets, MountAccess::Write)?;
+    let listed = snapshots::list(&restic).await?;
+    if let Some(id) = ids.iter().find(|id| listed.iter().all(|one| one.id != **id)) {
+        return Err(BackupError::NoSnapshot(id.clone()));
+    }
+    snapshots::delete(&restic, ids).await
+}
+
+/// Verifies a repository's structure and a sample or all of its data. Returns the damage, if any.
+///
+/// Takes no restic lock, which would make backups fail during the check and after a crash.
+pub(crate) async fn check(
+    node: &Node,
+    location: &str,
+    secrets: &BackupSecrets,
+    read_all: bool,
+) -> Result<Option<String>, BackupError> {
+    let restic = Restic::new(node, location, secrets, MountAccess::Read)?;
+    let _reading = restic.local.data.read().await;
+    let before = snapshots::list(&restic).await?;
+    if before.is_empty() {
+        return Err(SelectError::Empty.into());
+    }
+    let args =
+        ["check", "--no-lock", "--quiet", if read_all { "--read-data" } else { READ_SAMPLE }];
+    let done = restic.output(&args, None).await?;
+    if done.code != restic::EXIT_FAILURE {
+        return done.success().map(|_| None);
+    }
+    // The check also fails if the server has gone away, or if another node has deleted data.
+    let after = snapshots::list(&restic).await?;
+    match before.iter().all(|one| after.contains(one)) {
+        true => Ok(Some(done.message)),
+        false => Err(BackupError::Busy),
+    }
 }
 
 /// Waits until only the space that is reserved for running containers is left.

@@ -11,6 +11,7 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use shoal_proto::TaskId;
 use shoal_runtime::security::capability;
@@ -70,7 +71,16 @@ pub(crate) struct HelperCommand {
 pub(crate) struct HelperProcess {
     /// The shim kills the container when these streams close.
     console: (ConsoleReader, ConsoleWriter),
-    _container: Container,
+    pid: u32,
+    container: Container,
+}
+
+/// The work that a helper has done so far.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Activity {
+    /// Bytes read and written, including those of sockets.
+    pub(crate) bytes: u64,
+    pub(crate) cpu: Duration,
 }
 
 /// Removes a helper's container and files on drop.
@@ -94,6 +104,21 @@ impl HelperProcess {
         shoal_spawn::task(container.start(command)).await.map_err(io::Error::other)?
     }
 
+    /// Returns a function that measures the program's activity. It returns `None` once the program
+    /// has exited, or if the kernel has no I/O accounting (proc_pid_io(5)).
+    pub(crate) fn meter(&self) -> impl Fn() -> Option<Activity> + use<> {
+        let (runtime, id) = (self.container.node.runtime.clone(), self.container.id.clone());
+        let path = format!("/proc/{}/io", self.pid);
+        move || {
+            let counters = fs::read_to_string(&path).ok()?;
+            let read = |name: &str| {
+                counters.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+            };
+            let cpu = Duration::from_nanos(runtime.usage(&id).cpu);
+            Some(Activity { bytes: read("rchar: ")? + read("wchar: ")?, cpu })
+        }
+    }
+
     /// Returns the next output. The last event is the exit status.
     pub(crate) async fn next(&mut self) -> Result<ConsoleEvent, HelperError> {
         let event = self.console.0.next().await?;
@@ -111,8 +136,8 @@ impl Container {
         shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
         let console = self.node.runtime.attach_as_owner(&self.id).await?;
         let (runtime, id) = (self.node.runtime.clone(), self.id.clone());
-        blocking(move || runtime.start(&id)).await?;
-        Ok(HelperProcess { console, _container: self })
+        let pid = blocking(move || runtime.start(&id)).await?;
+        Ok(HelperProcess { console, pid, container: self })
     }
 }
 

@@ -11,6 +11,7 @@ mod backup;
 mod build;
 mod client_disconnect;
 mod container;
+mod directory_size;
 mod grpc;
 mod helper;
 pub mod host;

@@ -5,7 +5,6 @@
 
 mod builds;
 mod containers;
-mod directory_size;
 mod disk_usage;
 mod error;
 mod images;

@@ -4,6 +4,8 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_proto::volume::snapshot::SelectError;
+
 use super::secrets::ALLOWED_VARIABLES;
 use crate::helper::HelperError;
 
@@ -20,9 +22,19 @@ pub(crate) enum BackupError {
     Process(#[from] HelperError),
     #[error("restic {command} failed: {message}")]
     Restic { command: String, message: String },
-    #[error("cannot open the repository: {open}; creating it failed too: {init}")]
-    OpenAndInit { open: String, init: String },
-    #[error("cannot reach the repository {location}; check its address and credentials: {message}")]
+    #[error("wrong password or recovery key for the repository {location}")]
+    WrongPassword { location: String },
+    #[error("{0}; the lock of a process that has died on another host expires after 30 minutes")]
+    Locked(String),
+    #[error("another restore, check or deletion is using the repository; try again later")]
+    Busy,
+    #[error(
+        "the repository {location} keeps refusing data; check its free space and permissions: {message}"
+    )]
+    Refused { location: String, message: String },
+    #[error(
+        "cannot reach the repository {location}; check its server, address and credentials: {message}"
+    )]
     Unreachable { location: String, message: String },
     #[error("the backup directory {} does not exist; create or mount it", path.display())]
     NoDirectory { path: PathBuf },
@@ -48,10 +60,10 @@ pub(crate) enum BackupError {
     Dump(String),
     #[error("cannot parse restic's list of snapshots: {0}")]
     Listing(#[from] serde_json::Error),
-    #[error("the repository has no snapshots")]
-    Empty,
-    #[error("{count} snapshots match {prefix:?}; list them with \"ctl volume snapshots\"")]
-    NoUniqueMatch { prefix: String, count: usize },
+    #[error(transparent)]
+    Select(#[from] SelectError),
+    #[error("the repository has no snapshot with the full ID {0:.64}")]
+    NoSnapshot(String),
     #[error(
         "snapshot {0:.8} is a dump, which cannot replace a volume's files; restore it with --as \
          NEW_VOLUME and then load it, as \"ctl volume restore --help\" shows"

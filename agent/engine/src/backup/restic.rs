@@ -3,14 +3,18 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use shoal_proto::v1::BackupSecrets;
 use shoal_runtime::ConsoleEvent;
 
+use super::locks::LocalLocks;
 use super::scratch::Scratch;
-use super::{BackupError, locks, secrets};
-use crate::helper::{self, HelperCommand, HelperError, HelperProcess, MountAccess};
+use super::watchdog::Watchdog;
+use super::{BackupError, secrets};
+use crate::helper::{self, HelperCommand, HelperProcess, MountAccess};
 use crate::node::Node;
 
 /// The capabilities to read and create any file. `DAC_READ_SEARCH` is absent because
@@ -20,14 +24,20 @@ const PROXY_VARIABLES: [&str; 6] =
     ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
 /// The container path of a repository in a host directory.
 const REPOSITORY_DIR: &str = "/repository";
-/// Timeout of the first request to a remote repository, which restic would retry for 15 minutes.
+/// How long a command that transfers little may make no progress.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Exit code for a wrong password, since restic 0.17.1.
-const EXIT_WRONG_PASSWORD: i32 = 12;
+/// How long any other command may do so. A slow link needs time to drain the socket buffers.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// restic's exit code for errors that have no code of their own.
+pub(super) const EXIT_FAILURE: i32 = 1;
 const MAX_STDOUT_BYTES: usize = 32 << 20;
 const MAX_STDERR_BYTES: usize = 16 << 10;
 /// Number of characters to report from each end of restic's standard error.
 const MAX_LINE_CHARS: usize = 400;
+
+/// An additional host directory, with its path in the container.
+pub(super) type Files<'a> = Option<(&'a Path, &'a str, MountAccess)>;
 
 /// The restic program, configured for one repository.
 pub(super) struct Restic<'a> {
@@ -37,6 +47,7 @@ pub(super) struct Restic<'a> {
     access: MountAccess,
     secrets: Vec<(String, String)>,
     pub(super) scratch: Scratch,
+    pub(super) local: Arc<LocalLocks>,
 }
 
 /// The result of a restic command.
@@ -79,6 +90,7 @@ impl<'a> Restic<'a> {
             access,
             secrets: secrets::variables(secrets)?,
             scratch: Scratch::new(&node.data_dir),
+            local: LocalLocks::of(location),
         })
     }
 
@@ -87,38 +99,13 @@ impl<'a> Restic<'a> {
         Some(Path::new(&self.location)).filter(|path| path.is_absolute())
     }
 
-    /// Fails quickly if the repository is missing or unreachable.
-    pub(super) async fn check_exists(&self) -> Result<(), BackupError> {
-        match self.dir() {
-            None => self.probe(&["cat", "config", "--no-lock"]).await?.success().map(drop),
-            Some(dir) if is_uninitialized(dir).await => {
-                Err(BackupError::NoRepository { location: self.location.clone() })
-            }
-            Some(_) => Ok(()),
-        }
-    }
-
-    /// Removes the locks of dead processes, or creates the repository. Returns whether it is new.
-    pub(super) async fn unlock_or_init(&self) -> Result<bool, BackupError> {
+    /// Creates the repository. restic never overwrites a repository.
+    pub(super) async fn init(&self) -> Result<(), BackupError> {
+        let _writer = self.local.writer.lock().await;
         if let Some(dir) = self.dir() {
-            let is_new = is_uninitialized(dir).await;
             self.create_dir(dir).await?;
-            match is_new {
-                true => drop(self.run(&["init"]).await?),
-                false => locks::remove_stale(self, &self.run(locks::LIST).await?).await?,
-            }
-            return Ok(is_new);
         }
-        let open = self.probe(locks::LIST).await?;
-        if matches!(open.code, 0 | EXIT_WRONG_PASSWORD) {
-            return locks::remove_stale(self, &open.success()?).await.map(|()| false);
-        }
-        // Older versions have one exit code for all errors. `init` never overwrites a repository.
-        let init = self.probe(&["init"]).await?;
-        match init.code {
-            0 => Ok(true),
-            _ => Err(BackupError::OpenAndInit { open: open.message, init: init.message }),
-        }
+        self.run(&["init"]).await.map(drop)
     }
 
     /// Creates `dir` but not its parent, which may be on a disk that is not mounted.
@@ -134,52 +121,90 @@ impl<'a> Restic<'a> {
         }
     }
 
-    async fn probe(&self, args: &[&str]) -> Result<Output, BackupError> {
-        self.output(args, None, Some(CONNECT_TIMEOUT)).await
-    }
-
     /// Runs a command that needs only the repository, and returns its standard output.
     pub(super) async fn run(&self, args: &[&str]) -> Result<String, BackupError> {
-        self.output(args, None, None).await?.success()
+        self.output(args, None).await?.success()
     }
 
-    /// Runs a command. `files` is an additional host directory, with its path in the container.
-    /// After `timeout`, the repository counts as unreachable.
-    pub(super) async fn output(
-        &self,
-        args: &[&str],
-        files: Option<(&Path, &str, MountAccess)>,
-        timeout: Option<Duration>,
-    ) -> Result<Output, BackupError> {
-        let mut command = self.command(args)?;
-        command.mounts.extend(files.map(|(dir, path, access)| (dir.into(), path.into(), access)));
-        let mut process = HelperProcess::start(self.node, command).await?;
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
-        let finished = async {
-            loop {
-                match process.next().await? {
-                    ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
-                    ConsoleEvent::Stderr(data) => keep_tail(&mut stderr, data, MAX_STDERR_BYTES),
-                    ConsoleEvent::Exited(status) => return Ok::<_, HelperError>(status),
+    /// Runs a command. Fails if it cannot open the repository or stops making progress.
+    pub(super) fn output<'b>(
+        &'b self,
+        args: &'b [&'b str],
+        files: Files<'b>,
+    ) -> BoxFuture<'b, Result<Output, BackupError>> {
+        Box::pin(async move {
+            let name = args.first().copied().unwrap_or_default();
+            // A directory may be on a network filesystem that hangs.
+            if let Some(dir) = self.dir().filter(|_| name != "init") {
+                let is_missing = tokio::time::timeout(CONNECT_TIMEOUT, is_uninitialized(dir)).await;
+                if is_missing.map_err(|_| self.unreachable(&[], CONNECT_TIMEOUT))? {
+                    return Err(BackupError::NoRepository { location: self.location.clone() });
                 }
             }
-        };
-        let finished = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), finished).await;
-        let message = summarize(&String::from_utf8_lossy(&stderr), &self.secrets);
-        let Ok(finished) = finished else {
-            let message = message.unwrap_or_else(|| "no response".to_owned());
-            return Err(BackupError::Unreachable { location: self.location.clone(), message });
-        };
-        let status = finished?;
-        Ok(Output {
-            command: args.first().copied().unwrap_or_default().to_owned(),
-            code: status.code,
-            stdout: String::from_utf8_lossy(&stdout).into_owned(),
-            message: message.unwrap_or_else(|| format!("exit code {}", status.code)),
+            let mut command = self.command(args)?;
+            command
+                .mounts
+                .extend(files.map(|(dir, path, access)| (dir.into(), path.into(), access)));
+            let done = self.watch(name, HelperProcess::start(self.node, command).await?).await?;
+            open_error(&done, &self.location).map_or(Ok(done), Err)
         })
     }
 
+    /// Collects the output of a command until it exits or stalls.
+    async fn watch(&self, name: &str, mut process: HelperProcess) -> Result<Output, BackupError> {
+        let limit =
+            if matches!(name, "snapshots" | "init") { CONNECT_TIMEOUT } else { STALL_TIMEOUT };
+        let (start, meter, mut watchdog) = (Instant::now(), process.meter(), Watchdog::default());
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let code = loop {
+            let stalled = async {
+                loop {
+                    ticks.tick().await;
+                    if watchdog.idle_time(start.elapsed(), meter()) >= limit {
+                        break;
+                    }
+                }
+            };
+            let event = tokio::select! {
+                event = process.next() => event?,
+                () = stalled => return Err(self.unreachable(&stderr, limit)),
+            };
+            match event {
+                ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
+                ConsoleEvent::Stderr(data) => {
+                    if watchdog.is_refused(start.elapsed(), &String::from_utf8_lossy(&data)) {
+                        let message = self.summary(&stderr).unwrap_or_default();
+                        return Err(BackupError::Refused {
+                            location: self.location.clone(),
+                            message,
+                        });
+                    }
+                    keep_tail(&mut stderr, data, MAX_STDERR_BYTES);
+                }
+                ConsoleEvent::Exited(status) => break status.code,
+            }
+        };
+        Ok(Output {
+            command: name.to_owned(),
+            code,
+            stdout: String::from_utf8_lossy(&stdout).into_owned(),
+            message: self.summary(&stderr).unwrap_or_else(|| format!("exit code {code}")),
+        })
+    }
+
+    fn summary(&self, stderr: &[u8]) -> Option<String> {
+        summarize(&String::from_utf8_lossy(stderr), &self.secrets)
+    }
+
+    fn unreachable(&self, stderr: &[u8], waited: Duration) -> BackupError {
+        let message = self.summary(stderr).unwrap_or_else(|| format!("no response for {waited:?}"));
+        BackupError::Unreachable { location: self.location.clone(), message }
+    }
+
     fn command(&self, args: &[&str]) -> Result<HelperCommand, BackupError> {
+        // `restic check` needs an existing cache directory.
+        self.scratch.subdir("tmp/cache")?;
         let mut mounts = vec![(self.scratch.subdir("tmp")?, "/tmp".into(), MountAccess::Write)];
         mounts.extend(self.dir().map(|dir| (dir.into(), REPOSITORY_DIR.into(), self.access)));
         let repository = if self.dir().is_some() { REPOSITORY_DIR } else { &self.location };
@@ -204,6 +229,25 @@ impl<'a> Restic<'a> {
             capabilities: CAPABILITIES,
             has_network: self.dir().is_none(),
         })
+    }
+}
+
+/// Returns why a command could not open the repository, if that is why it failed. restic has exit
+/// codes for these errors only since 0.17.1, so the messages of the earlier releases are matched.
+fn open_error(done: &Output, location: &str) -> Option<BackupError> {
+    let says = |text: &str| done.code == EXIT_FAILURE && done.message.contains(text);
+    let has_no_config = says("unable to open config file");
+    let (location, message) = (location.to_owned(), done.message.clone());
+    if done.code == 10
+        || has_no_config && (says("key does not exist") || says("bucket does not exist"))
+    {
+        Some(BackupError::NoRepository { location })
+    } else if done.code == 11 || says("already locked") {
+        Some(BackupError::Locked(message))
+    } else if done.code == 12 || says("wrong password or no key found") {
+        Some(BackupError::WrongPassword { location })
+    } else {
+        has_no_config.then_some(BackupError::Unreachable { location, message })
     }
 }
 

@@ -1,13 +1,18 @@
-//! Reads and selects snapshots from restic's JSON output.
+//! Lists and deletes snapshots, and keeps their properties in restic tags of the form `KEY=VALUE`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Deserialize;
 use shoal_proto::v1::VolumeSnapshot;
 
 use super::restic::Restic;
-use super::{BackupError, DUMP_DIR, FILES_DIR};
+use super::{BackupError, DUMP_DIR, FILES_DIR, locks};
 
-/// Prefix of the tag that names the node that created a snapshot.
-pub(super) const NODE_TAG: &str = "node=";
+/// How long a deletion waits for this node's restores and checks.
+const READER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of IDs on one command line.
+const MAX_IDS: usize = 1000;
 
 #[derive(Deserialize)]
 struct Listed {
@@ -29,11 +34,47 @@ pub(super) fn created_id(output: &str) -> Option<String> {
     Some(summary?.snapshot_id)
 }
 
+/// Returns the options of `restic backup` that record the properties of `snapshot`.
+pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
+    let size = snapshot.size_bytes.map(|size| size.to_string()).unwrap_or_default();
+    let flag = |is_set| if is_set { "true" } else { "" };
+    let known = [
+        ("node", snapshot.node.as_str()),
+        ("instance", snapshot.instance.as_str()),
+        ("history", snapshot.history.as_str()),
+        ("restored", flag(snapshot.restored)),
+        ("run", snapshot.run_id.as_str()),
+        ("group", snapshot.retention_group.as_str()),
+        ("size", size.as_str()),
+        ("inconsistent", flag(snapshot.inconsistent)),
+    ];
+    let labels = snapshot.labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let tags = known.into_iter().chain(labels).filter(|(_, value)| !value.is_empty());
+    // A comma would start another tag.
+    let tags = tags.map(|(key, value)| format!("--tag={key}={value}").replace(',', "_"));
+    // restic compares files with the host's last snapshot. Shoal 0.1 expires those of "shoal".
+    let host = match snapshot.instance.as_str() {
+        "" => "--host=shoal".to_owned(),
+        instance => format!("--host=shoal-{instance}"),
+    };
+    tags.chain([host]).collect()
+}
+
 /// Lists the snapshots of a volume, oldest first. Takes no lock, so that read access is enough.
 pub(super) async fn list(restic: &Restic<'_>) -> Result<Vec<VolumeSnapshot>, BackupError> {
-    restic.check_exists().await?;
-    let done = restic.output(&["snapshots", "--no-lock", "--json"], None, None).await?;
-    parse(&done.success()?)
+    parse(&restic.run(&["snapshots", "--no-lock", "--json"]).await?)
+}
+
+/// Deletes snapshots and frees their space.
+pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), BackupError> {
+    for ids in ids.chunks(MAX_IDS) {
+        let exclusive = tokio::time::timeout(READER_TIMEOUT, restic.local.data.write()).await;
+        let _exclusive = exclusive.map_err(|_| BackupError::Busy)?;
+        let mut args = vec!["forget", "--quiet", "--prune", "--"];
+        args.extend(ids.iter().map(String::as_str));
+        locks::run_locking(restic, &args, None).await?.success()?;
+    }
+    Ok(())
 }
 
 fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
@@ -43,35 +84,31 @@ fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
         .into_iter()
         .flatten()
         .filter(|one| one.paths == [FILES_DIR] || one.paths == [DUMP_DIR]);
-    let convert = |one: Listed| VolumeSnapshot {
-        created_at: one.time.parse().ok(),
-        dump: one.paths == [DUMP_DIR],
-        node: one
-            .tags
-            .iter()
-            .find_map(|tag| tag.strip_prefix(NODE_TAG))
-            .unwrap_or_default()
-            .to_owned(),
-        id: one.id,
-    };
     let mut snapshots: Vec<_> = own.map(convert).collect();
     snapshots.sort_by_key(|one| one.created_at.map(|time| (time.seconds, time.nanos)));
     Ok(snapshots)
 }
 
-/// Returns the snapshot whose ID starts with `prefix`, or the latest if `prefix` is empty.
-pub(super) fn select(
-    mut snapshots: Vec<VolumeSnapshot>,
-    prefix: &str,
-) -> Result<VolumeSnapshot, BackupError> {
-    snapshots.retain(|one| one.id.starts_with(prefix));
-    if !prefix.is_empty() && snapshots.len() != 1 {
-        return Err(BackupError::NoUniqueMatch {
-            prefix: prefix.to_owned(),
-            count: snapshots.len(),
-        });
+fn convert(listed: Listed) -> VolumeSnapshot {
+    let pairs = listed.tags.iter().filter_map(|tag| tag.split_once('='));
+    let mut tags: BTreeMap<_, _> =
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let mut take = |key: &str| tags.remove(key).unwrap_or_default();
+    VolumeSnapshot {
+        id: listed.id,
+        created_at: listed.time.parse().ok(),
+        dump: listed.paths == [DUMP_DIR],
+        node: take("node"),
+        instance: take("instance"),
+        history: take("history"),
+        restored: take("restored") == "true",
+        run_id: take("run"),
+        retention_group: take("group"),
+        size_bytes: take("size").parse().ok(),
+        inconsistent: take("inconsistent") == "true",
+        labels: tags,
+        repository: None,
     }
-    snapshots.pop().ok_or(BackupError::Empty)
 }
 
 #[cfg(test)]
@@ -79,17 +116,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selects_the_latest_snapshot_or_a_unique_prefix() {
+    fn lists_snapshots_of_volumes_by_age() {
         let output = r#"[
             {"id": "aa", "time": "2026-01-01T11:00:00.5Z", "paths": ["/dump"], "tags": ["node=n1"]},
             {"id": "ab", "time": "2026-01-01T12:00:00+02:00", "paths": ["/data"]},
             {"id": "cc", "time": "2026-01-02T00:00:00Z", "paths": ["/home"]}
         ]"#;
-        let find = |prefix| select(parse(output).unwrap(), prefix).ok();
-        let latest = find("").unwrap();
-        assert_eq!((&*latest.id, latest.dump, &*latest.node), ("aa", true, "n1"));
-        assert_eq!(find("ab").unwrap().id, "ab");
-        assert_eq!((find("a"), find("cc")), (None, None));
-        assert!(matches!(select(parse("null").unwrap(), ""), Err(BackupError::Empty)));
+        let all = parse(output).unwrap();
+        let found = Vec::from_iter(all.iter().map(|one| (&*one.id, one.dump, &*one.node)));
+        assert_eq!(found, [("ab", false, ""), ("aa", true, "n1")]);
+        assert!(parse("null").unwrap().is_empty());
+    }
+
+    #[test]
+    fn tags_keep_all_properties_and_the_host_differs_from_that_of_old_nodes() {
+        let snapshot = VolumeSnapshot {
+            node: "n1".into(),
+            instance: "i".into(),
+            history: "h".into(),
+            restored: true,
+            run_id: "r".into(),
+            retention_group: "stack:shop".into(),
+            size_bytes: Some(0),
+            inconsistent: true,
+            labels: [("a".into(), "b=c".into())].into(),
+            ..VolumeSnapshot::default()
+        };
+        let mut options = options(&snapshot);
+        assert_eq!(options.pop().unwrap(), "--host=shoal-i");
+        let tags = options.iter().map(|option| option.replace("--tag=", "")).collect();
+        let listed = Listed { id: String::new(), time: String::new(), paths: Vec::new(), tags };
+        assert_eq!(convert(listed), snapshot);
     }
 }

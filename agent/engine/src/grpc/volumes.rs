@@ -59,6 +59,20 @@ impl Volumes for VolumesApi {
         reply(self.ops.read_snapshots(request.into_inner()).await)
     }
 
+    async fn delete_snapshots(
+        &self,
+        request: Request<v1::DeleteSnapshotsRequest>,
+    ) -> Reply<v1::DeleteSnapshotsResponse> {
+        reply(self.ops.delete_snapshots(request.into_inner()).await)
+    }
+
+    async fn check_repository(
+        &self,
+        request: Request<v1::CheckRepositoryRequest>,
+    ) -> Reply<v1::CheckRepositoryResponse> {
+        reply(self.ops.check_repository(request.into_inner()).await)
+    }
+
     async fn inspect_volume(&self, request: Request<v1::VolumeRequest>) -> Reply<v1::Volume> {
         reply(self.ops.inspect_volume(request.into_inner()).await)
     }

@@ -11,8 +11,9 @@ use shoal_proto::v1;
 use shoal_proto::v1::{ContainerSpec, MountType, Task};
 use tokio::sync::Semaphore;
 
-use super::{OpError, directory_size};
+use super::OpError;
 use crate::backup;
+use crate::directory_size;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::volume::{Volume, VolumeError};
@@ -119,7 +120,33 @@ impl VolumeOps {
     ) -> Result<v1::VolumeSnapshots, OpError> {
         let secrets = request.secrets.unwrap_or_default();
         match backup::list(self.standalone.node(), &request.location, &secrets).await {
-            Ok(snapshots) => Ok(v1::VolumeSnapshots { snapshots }),
+            Ok(snapshots) => {
+                Ok(v1::VolumeSnapshots { snapshots, ..v1::VolumeSnapshots::default() })
+            }
+            Err(error) => Err(OpError::Conflict(error.to_string())),
+        }
+    }
+
+    pub(crate) async fn delete_snapshots(
+        &self,
+        request: v1::DeleteSnapshotsRequest,
+    ) -> Result<v1::DeleteSnapshotsResponse, OpError> {
+        let repository = request.repository.unwrap_or_default();
+        let (node, secrets) = (self.standalone.node(), repository.secrets.unwrap_or_default());
+        match backup::delete(node, &repository.location, &secrets, &request.ids).await {
+            Ok(()) => Ok(v1::DeleteSnapshotsResponse {}),
+            Err(error) => Err(OpError::Conflict(error.to_string())),
+        }
+    }
+
+    pub(crate) async fn check_repository(
+        &self,
+        request: v1::CheckRepositoryRequest,
+    ) -> Result<v1::CheckRepositoryResponse, OpError> {
+        let repository = request.repository.unwrap_or_default();
+        let (node, secrets) = (self.standalone.node(), repository.secrets.unwrap_or_default());
+        match backup::check(node, &repository.location, &secrets, request.read_all).await {
+            Ok(damage) => Ok(v1::CheckRepositoryResponse { damage: damage.unwrap_or_default() }),
             Err(error) => Err(OpError::Conflict(error.to_string())),
         }
     }

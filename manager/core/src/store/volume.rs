@@ -148,7 +148,15 @@ impl Volume {
         (self.copy_id, self.state) = (self.copy_id_after(0, context), state);
     }
 
+    /// Returns the history to which snapshots of the current copy belong: the identity of the copy
+    /// with which the data began.
+    #[must_use]
+    pub fn history(&self) -> &str {
+        if self.backup.history.is_empty() { &self.copy_id } else { &self.backup.history }
+    }
+
     fn retire_copy(&mut self) {
+        (self.backup.history, self.backup.restored) = (String::new(), false);
         let node_name = std::mem::take(&mut self.node_name);
         if let Some(node) = self.node.take().filter(|_| self.state != VolumeState::Removed) {
             let (node_id, copy_id) = (node.to_string(), self.copy_id.clone());

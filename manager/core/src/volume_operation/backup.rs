@@ -3,6 +3,7 @@
 //! A volume's policy is part of the stack that declares it. An operation has a copy of the policy,
 //! which names its secrets. Their contents are added only to messages for the node that runs restic.
 
+pub(crate) mod history;
 pub mod policy;
 mod schedule;
 
@@ -20,6 +21,8 @@ use shoal_proto::v1::{
 pub use policy::PolicyError;
 pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users, secrets};
 pub(crate) use schedule::BackupScheduler;
+
+pub(super) use history::record_result;
 
 use super::request::volume_to_fill;
 use super::{OperationError, new, start};
@@ -149,24 +152,6 @@ pub(crate) fn interval(operation: &VolumeOperation) -> Option<Duration> {
     let schedule = policy::schedule(operation.backup.as_ref()?.policy.as_ref()?).ok()??;
     let next = schedule.after(system_time(operation.started_at.as_ref()?))?;
     schedule.after(next)?.duration_since(next).ok()
-}
-
-/// Updates a volume's backup status if `operation` is a backup that has just ended.
-pub(super) fn record_result(
-    status: &mut BackupStatus,
-    operation: &VolumeOperation,
-    context: &Context<'_>,
-) {
-    if !matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup) || operation.is_running() {
-        return;
-    }
-    record_attempt(status, operation.error.clone(), context);
-    if operation.phase() == VolumePhase::Succeeded {
-        let mut lines = operation.outcome.lines();
-        status.succeeded_at = operation.started_at;
-        lines.next().unwrap_or_default().clone_into(&mut status.snapshot_id);
-        status.warning = lines.collect::<Vec<_>>().join("; ");
-    }
 }
 
 fn record_attempt(status: &mut BackupStatus, error: String, context: &Context<'_>) {

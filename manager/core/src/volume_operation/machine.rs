@@ -72,8 +72,13 @@ fn advance(
     for volume in volumes {
         let mut volume = (**volume).clone();
         if phase == Committed {
-            let copy_id = volume.next_copy_id(target, context);
-            volume.relocate(target, copy_id, VolumeState::Ready);
+            super::backup::history::commit_copy(
+                store,
+                &mut volume,
+                target,
+                operation.kind(),
+                context,
+            );
         }
         record(volume, next.clone(), context, changes);
     }
@@ -122,7 +127,7 @@ fn record(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    super::backup::record_result(&mut volume.backup, &operation, context);
+    super::backup::record_result(&mut volume, &operation, context);
     volume.operation = Some(operation);
     changes.update(context, volume);
 }

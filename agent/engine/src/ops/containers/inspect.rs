@@ -11,8 +11,8 @@ use shoal_proto::v1::{
     MountType, PortSpec, Task, TaskState,
 };
 
+use crate::directory_size;
 use crate::node::Node;
-use crate::ops::directory_size;
 use crate::standalone::{
     Attachment, StandaloneContainer, StandaloneContainers, shown_ports, unpublished_ports,
 };

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::directory_size::dir_size;
 use crate::node::Node;
-use crate::ops::directory_size::dir_size;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(6 * 3600);

@@ -55,7 +55,13 @@ fn ended_backup(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     };
     Some(match status.error.as_str() {
         "" => {
-            entry("backup").with("snapshot", &status.snapshot_id).with("warning", &status.warning)
+            let result = status.result.clone().unwrap_or_default();
+            let deleted = Vec::from_iter(result.deleted.iter().map(|id| format!("{id:.8}")));
+            entry("backup")
+                .with("snapshot", &status.snapshot_id)
+                .with("warning", &status.warning)
+                .with("inconsistent", &result.inconsistency)
+                .with("deleted", deleted.join(","))
         }
         error => entry("backup_failed").with("error", error),
     })

@@ -11,7 +11,7 @@ use shoal_files::{HardLinks, SafeDir, Walk, kind};
 /// Memory use is bounded because a container controls the tree. As a result, hard links may be
 /// counted twice if there are very many. Files beyond the maximum path length and concurrently
 /// deleted files are skipped.
-pub(super) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
+pub(crate) fn dir_size(dir: &Path, is_wanted: impl Fn() -> bool) -> u64 {
     let Ok(dir) = SafeDir::from_path(dir) else { return 0 };
     let (mut walk, mut links, mut bytes) = (Walk::new(&dir), HardLinks::new(), 0);
     while is_wanted() {

@@ -1,0 +1,194 @@
+//! Creates snapshots and applies the retention rules.
+//!
+//! Each run of restic spends half a second on its key, so a backup lists the snapshots during the
+//! upload, and creates the repository or removes locks only after a failure.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::{std_duration, timestamp};
+use shoal_proto::v1::{BackupJob, BackupPolicy, BackupResult, BackupSecrets, VolumeSnapshot};
+use tokio::sync::OnceCell;
+
+use super::restic::Restic;
+use super::{BackupError, DUMP_DIR, FILES_DIR, dump, location, locks, retention, snapshots};
+use crate::directory_size::dir_size;
+use crate::helper::MountAccess;
+use crate::node::Node;
+
+/// restic's exit code after it has created a snapshot that lacks unreadable files.
+const EXIT_INCOMPLETE: i32 = 3;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+
+/// The files of a snapshot.
+pub(crate) struct Source<'a> {
+    pub(crate) dir: &'a Path,
+    /// Whether files may be deleted while they are read.
+    pub(crate) is_live: bool,
+    /// Why the files are in use although the policy asks for a pause or stop. Otherwise empty.
+    pub(crate) inconsistency: String,
+    /// Further tags. They must not contain commas.
+    pub(crate) labels: BTreeMap<String, String>,
+    /// Further options of `restic backup`.
+    pub(crate) flags: &'a [&'a str],
+}
+
+impl<'a> Source<'a> {
+    /// Describes a directory that nothing writes to.
+    pub(crate) fn new(dir: &'a Path) -> Self {
+        Self {
+            dir,
+            is_live: false,
+            inconsistency: String::new(),
+            labels: BTreeMap::new(),
+            flags: &[],
+        }
+    }
+}
+
+/// A repository, opened for one backup.
+pub(crate) struct Backup<'a> {
+    restic: Restic<'a>,
+    job: BackupJob,
+    policy: BackupPolicy,
+    /// The snapshots in the repository, once they have been read.
+    listed: OnceCell<Vec<VolumeSnapshot>>,
+}
+
+impl<'a> Backup<'a> {
+    pub(crate) fn open(
+        node: &'a Node,
+        job: &BackupJob,
+        secrets: &BackupSecrets,
+    ) -> Result<Self, BackupError> {
+        let restic = Restic::new(node, location(job), secrets, MountAccess::Write)?;
+        let policy = job.policy.clone().unwrap_or_default();
+        Ok(Self { restic, job: job.clone(), policy, listed: OnceCell::new() })
+    }
+
+    /// Checks that the repository opens, or creates it. Only needed to fail before expensive work.
+    pub(crate) async fn prepare(&self) -> Result<(), BackupError> {
+        match self.list().await {
+            Err(BackupError::NoRepository { .. }) => self.create().await,
+            listed => listed,
+        }
+    }
+
+    async fn list(&self) -> Result<(), BackupError> {
+        self.listed.get_or_try_init(|| snapshots::list(&self.restic)).await.map(drop)
+    }
+
+    async fn create(&self) -> Result<(), BackupError> {
+        self.restic.init().await?;
+        let _ = self.listed.set(Vec::new());
+        Ok(())
+    }
+
+    /// Creates a snapshot of files, and applies the retention rules.
+    pub(crate) async fn save(&self, source: Source<'_>) -> Result<BackupResult, BackupError> {
+        let (snapshot, result) = self.limited(self.snapshot(source, FILES_DIR)).await?;
+        Ok(self.expire(&snapshot, result).await)
+    }
+
+    /// Creates a snapshot of the output of the policy's dump command, and applies the retention rules.
+    pub(crate) async fn save_dump(&self, volume: &str) -> Result<BackupResult, BackupError> {
+        let save = async {
+            self.prepare().await?;
+            // Use a file, because restic would save a truncated dump from a pipe as a snapshot.
+            let spool = self.restic.scratch.subdir("dump")?;
+            let command = self.policy.dump.clone().unwrap_or_default();
+            dump::write(self.restic.node, volume, &command, &spool.join("dump")).await?;
+            self.snapshot(Source::new(&spool), DUMP_DIR).await
+        };
+        let (snapshot, result) = self.limited(save).await?;
+        Ok(self.expire(&snapshot, result).await)
+    }
+
+    async fn snapshot(
+        &self,
+        source: Source<'_>,
+        path: &str,
+    ) -> Result<(VolumeSnapshot, BackupResult), BackupError> {
+        // Before restic 0.17, a snapshot does not record its size.
+        let dir = source.dir.to_owned();
+        let size_bytes = shoal_spawn::blocking(move || dir_size(&dir, || true)).await.ok();
+        let snapshot = VolumeSnapshot {
+            created_at: Some(timestamp(SystemTime::now())),
+            node: self.restic.node.name.clone(),
+            instance: self.job.instance.clone(),
+            history: self.job.history.clone(),
+            restored: self.job.restored,
+            run_id: self.job.run_id.clone(),
+            retention_group: self.job.retention_group.clone(),
+            size_bytes,
+            inconsistent: !source.inconsistency.is_empty(),
+            labels: source.labels.clone(),
+            ..VolumeSnapshot::default()
+        };
+        let upload = || self.upload(&source, path, &snapshot);
+        let list = async { if self.policy.keep.is_empty() { Ok(()) } else { self.list().await } };
+        let (id, warning) = match tokio::try_join!(list, upload()) {
+            Err(BackupError::NoRepository { .. }) => {
+                self.create().await?;
+                upload().await?
+            }
+            done => done?.1,
+        };
+        let result = BackupResult {
+            snapshot_id: id.clone(),
+            warnings: Vec::from_iter(warning),
+            inconsistency: source.inconsistency,
+            size_bytes: size_bytes.unwrap_or_default(),
+            ..BackupResult::default()
+        };
+        Ok((VolumeSnapshot { id, ..snapshot }, result))
+    }
+
+    /// Returns the ID of the new snapshot, which restic may abbreviate, and a warning.
+    async fn upload(
+        &self,
+        source: &Source<'_>,
+        path: &str,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(String, Option<String>), BackupError> {
+        let options = snapshots::options(snapshot);
+        let mut args = vec!["backup", "--json", "--quiet", path];
+        args.extend(options.iter().map(String::as_str));
+        args.extend(source.flags);
+        let files = Some((source.dir, path, MountAccess::Read));
+        let done = locks::run_locking(&self.restic, &args, files).await?;
+        match (done.code, snapshots::created_id(&done.stdout)) {
+            (0, Some(id)) => Ok((id, None)),
+            (EXIT_INCOMPLETE, Some(id)) if source.is_live => Ok((id, Some(done.message))),
+            (_, Some(id)) => {
+                snapshots::delete(&self.restic, &[id]).await?;
+                Err(done.into_error())
+            }
+            (_, None) => Err(done.into_error()),
+        }
+    }
+
+    /// Deletes the snapshots that `new` makes expire, and adds the outcome to `result`.
+    async fn expire(&self, new: &VolumeSnapshot, mut result: BackupResult) -> BackupResult {
+        let listed = self.listed.get().map(Vec::as_slice).unwrap_or_default();
+        let expired = retention::expired(listed, new, &self.policy, &self.job.keep_runs);
+        match self.limited(snapshots::delete(&self.restic, &expired)).await {
+            Ok(()) => result.deleted = expired,
+            Err(error) => {
+                result.warnings.push(format!("cannot finish deleting expired snapshots: {error}"))
+            }
+        }
+        result
+    }
+
+    async fn limited<T>(
+        &self,
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        let limit = self.policy.timeout.as_ref().map_or(DEFAULT_TIMEOUT, std_duration);
+        tokio::time::timeout(limit, Box::pin(work))
+            .await
+            .map_err(|_| BackupError::Timeout(limit))?
+    }
+}

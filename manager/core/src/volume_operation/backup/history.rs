@@ -1,0 +1,79 @@
+//! Tracks whose data a volume's snapshots hold, and records the results of its backups.
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{
+    BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
+};
+
+use super::{policy, record_attempt};
+use crate::clock_random::Context;
+use crate::store::{Node, Store, Volume};
+use crate::upgrade::cluster_protocol;
+
+/// Number of repositories of manual backups that a volume's record remembers.
+const MAX_MANUAL_REPOSITORIES: usize = 3;
+
+/// Adds the owner of the snapshot to a job that already has its policy.
+pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
+    store.instance().clone_into(&mut job.instance);
+    volume.history().clone_into(&mut job.history);
+    job.restored = volume.backup.restored;
+    let usual = policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
+    job.manual =
+        repository(job).map(|one| &one.location) != usual.as_ref().map(|one| &one.location);
+}
+
+fn repository(job: &BackupJob) -> Option<&BackupRepository> {
+    job.policy.as_ref()?.repository.as_ref()
+}
+
+/// Makes the copy current that an operation has created on `target`. Only a move continues the
+/// history of the previous copy.
+pub(crate) fn commit_copy(
+    store: &Store,
+    volume: &mut Volume,
+    target: &Node,
+    kind: Kind,
+    context: &mut Context<'_>,
+) {
+    let history = match kind {
+        Kind::Move => (volume.history().to_owned(), volume.backup.restored),
+        _ => (String::new(), kind == Kind::Restore),
+    };
+    volume.relocate(target, volume.next_copy_id(target, context), VolumeState::Ready);
+    if Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+        (volume.backup.history, volume.backup.restored) = history;
+    }
+}
+
+/// Updates a volume's backup status if `operation` is a backup that has just ended.
+pub(crate) fn record_result(
+    volume: &mut Volume,
+    operation: &VolumeOperation,
+    context: &Context<'_>,
+) {
+    if !matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup) || operation.is_running() {
+        return;
+    }
+    let status = &mut volume.backup;
+    // An operation that failed may have saved some of its volumes.
+    let Some(result) = operation.result(&volume.name) else {
+        return record_attempt(status, operation.error.clone(), context);
+    };
+    record_attempt(status, String::new(), context);
+    status.succeeded_at = operation.started_at;
+    status.snapshot_id.clone_from(&result.snapshot_id);
+    status.warning = result.warnings.join("; ");
+    // An operation has `jobs` only if all managers can store the following fields.
+    let job = operation.jobs.get(&volume.name);
+    status.result = job.and(Some(result));
+    if let Some(own) = job.filter(|job| job.manual).and_then(repository) {
+        // Remember the location as the user gave it, without the volume's name.
+        let parent = own.location.rsplit_once('/').map(|(parent, _)| parent);
+        let location = parent.filter(|parent| !parent.is_empty()).unwrap_or("/").to_owned();
+        let known = &mut status.manual_repositories;
+        known.retain(|other| other.location != location);
+        known.insert(0, BackupRepository { location, ..own.clone() });
+        known.truncate(MAX_MANUAL_REPOSITORIES);
+    }
+}
