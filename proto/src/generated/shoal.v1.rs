@@ -157,6 +157,10 @@ pub struct BackupJob {
     /// Whether the restore may produce a dump file, because it creates a volume for that purpose.
     #[prost(bool, tag = "3")]
     pub accept_dump: bool,
+    /// The volume whose place the restored volume takes in the service that loads a dump. Empty if that
+    /// service mounts the restored volume itself.
+    #[prost(string, tag = "45")]
+    pub load_as: ::prost::alloc::string::String,
     /// The cluster instance that owns the snapshots of this backup.
     #[prost(string, tag = "4")]
     pub instance: ::prost::alloc::string::String,
@@ -301,6 +305,9 @@ pub struct RestoreVolumeRequest {
     /// Replace the data of an existing volume, which is kept as a stale copy.
     #[prost(bool, tag = "4")]
     pub replace: bool,
+    /// Restore a dump as a file in a new volume, even if the policy has a command that loads it.
+    #[prost(bool, tag = "45")]
+    pub skip_load: bool,
 }
 impl ::prost::Name for RestoreVolumeRequest {
     const NAME: &'static str = "RestoreVolumeRequest";
