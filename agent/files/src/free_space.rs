@@ -106,6 +106,16 @@ pub fn shortfall(dir: &Path) -> io::Result<u64> {
     Ok(bytes.max(u64::from(!has_free_space(&disk))))
 }
 
+/// Returns how many bytes can be written to the filesystem of `dir` before it has a [`shortfall`].
+///
+/// # Errors
+///
+/// Returns any error from statvfs(3).
+pub fn spare_bytes(dir: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(dir)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(2 * reserve(&disk)))
+}
+
 /// Returns the number of bytes to keep free.
 fn reserve(disk: &StatVfs) -> u64 {
     (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR).min(MAX_RESERVED_BYTES)

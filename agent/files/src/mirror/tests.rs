@@ -108,6 +108,57 @@ fn resends_only_changed_files_even_if_size_and_mtime_are_equal() {
 }
 
 #[test]
+fn local_mirror_follows_every_change_and_leaves_equal_files_alone() {
+    let (source, copy) = (memory_dir(), memory_dir());
+    let mut mirror = LocalMirror::new(open(&copy)).unwrap();
+    let mut update = || {
+        let survey = mirror.survey(&open(&source), &|| Ok(())).unwrap();
+        mirror.complete(&open(&source), &|| Ok(())).unwrap();
+        assert_eq!(describe(&copy), describe(&source));
+        survey.needed_bytes
+    };
+    let path = |name: &str| source.path().join(name);
+    let identity = || {
+        let meta = fs::metadata(copy.path().join("equal")).unwrap();
+        (meta.ino(), meta.ctime(), meta.ctime_nsec())
+    };
+    for name in ["equal", "large", "first", "replaced"] {
+        fs::write(path(name), vec![1; 300_000]).unwrap();
+    }
+    fs::hard_link(path("first"), path("second")).unwrap();
+    assert!(update() >= 1_200_000);
+    let before = identity();
+
+    let large = File::options().write(true).open(path("large")).unwrap();
+    let modified = large.metadata().unwrap().modified().unwrap();
+    large.write_all_at(b"same size and mtime", 200_000).unwrap();
+    large.set_modified(modified).unwrap();
+    assert_eq!(update(), 0);
+
+    // Data becomes a hole, a link becomes a separate file, and a file becomes a directory.
+    large.set_len(10).unwrap();
+    large.write_all_at(b"end", 4 << 20).unwrap();
+    fs::remove_file(path("second")).unwrap();
+    fs::write(path("second"), "separate").unwrap();
+    fs::remove_file(path("replaced")).unwrap();
+    fs::create_dir(path("replaced")).unwrap();
+    symlink("/etc", path("replaced/link")).unwrap();
+    update();
+    assert!(fs::metadata(copy.path().join("large")).unwrap().blocks() * 512 < 1 << 20);
+    large.set_len(5).unwrap();
+    fs::remove_dir_all(path("replaced")).unwrap();
+    update();
+    assert_eq!(identity(), before);
+}
+
+#[test]
+fn local_mirror_refuses_to_copy_itself() {
+    let source = memory_dir();
+    let copy = tempfile::tempdir_in(source.path()).unwrap();
+    LocalMirror::new(open(&copy)).unwrap().survey(&open(&source), &|| Ok(())).unwrap_err();
+}
+
+#[test]
 fn recent_ctime_is_not_a_stamp() {
     let dir = memory_dir();
     let pass = Pass::online(&open(&dir)).unwrap();

@@ -42,7 +42,7 @@ pub(super) enum Tag {
 }
 
 /// The metadata that a copy preserves.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Attributes {
     /// File type and permission bits.
     pub(super) mode: u32,

@@ -1,7 +1,7 @@
 //! Creates files with untrusted paths and attributes in a private directory.
 //!
-//! Parent directories are opened without following symlinks. An existing file is replaced rather
-//! than opened, so a write can pass through neither a symlink nor a hard link.
+//! Parent directories are opened without following symlinks. Only a regular file with one link is
+//! ever reopened, so a write can pass through neither a symlink nor a hard link.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, Dev, FileType, Gid, Mode, Timestamps, Uid};
+use rustix::fs::{self, AtFlags, Dev, FileType, Gid, Mode, OFlags, Timestamps, Uid};
 
 use super::invalid;
 use super::wire::Attributes;
@@ -62,9 +62,31 @@ impl<'a> TreeWriter<'a> {
         replace(parent, name, || Ok(fs::mkdirat(parent, name, DIR_MODE)?))
     }
 
-    /// Removes a directory's xattrs, so that new files do not inherit a default ACL.
-    fn clear_xattrs(&mut self, dir: &SafeDir) -> io::Result<()> {
-        self.xattrs.read(dir)?.keys().try_for_each(|name| Ok(fs::fremovexattr(dir, &name[..])?))
+    /// Removes all xattrs. For a directory, this keeps new files from inheriting a default ACL.
+    fn clear_xattrs(&mut self, file: impl AsFd) -> io::Result<()> {
+        let file = file.as_fd();
+        self.xattrs.read(file)?.keys().try_for_each(|name| Ok(fs::fremovexattr(file, &name[..])?))
+    }
+
+    /// Opens the regular file at `path` for an update in place, unless it has other links.
+    pub(super) fn reopen(&mut self, path: &Path) -> io::Result<Option<File>> {
+        let (parent, name) = self.locate(path)?;
+        match parent.lstat(name) {
+            Ok(stat) if kind(&stat) == FileType::RegularFile && stat.st_nlink == 1 => {
+                let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                Ok(Some(fs::openat(parent, name, flags, Mode::empty())?.into()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Replaces a file's attributes. If they are already equal, its ctime does not change.
+    pub(super) fn update_attributes(&mut self, file: &File, wanted: &Attributes) -> io::Result<()> {
+        if Attributes::new(&fs::fstat(file)?, self.xattrs.read(file)?) == *wanted {
+            return Ok(());
+        }
+        self.clear_xattrs(file)?;
+        set_attributes(file, wanted)
     }
 
     pub(super) fn end_dir(&self, path: &Path, attributes: &Attributes) -> io::Result<()> {
