@@ -303,8 +303,8 @@ impl Group {
     }
 
     /// Freezes or thaws all processes in the cgroup. A process in a long system call delays
-    /// freezing. On timeout, the cgroup is thawed again.
-    pub(crate) fn freeze(&self, frozen: bool) -> Result<(), RuntimeError> {
+    /// freezing. After `limit` or [`FREEZE_TIMEOUT`], the cgroup is thawed again.
+    pub(crate) fn freeze(&self, frozen: bool, limit: Duration) -> Result<(), RuntimeError> {
         let Some((file, freeze_value, thaw_value)) = self.freezer() else {
             let message = "this host has no cgroup freezer: containers cannot be paused";
             return Err(RuntimeError::Invalid(message.to_owned()));
@@ -319,7 +319,7 @@ impl Group {
             "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
             _ => (file.clone(), freeze_value),
         };
-        let (deadline, mut pause) = (Instant::now() + FREEZE_TIMEOUT, Duration::from_micros(100));
+        let (deadline, mut pause) = (Instant::now() + limit.min(FREEZE_TIMEOUT), Duration::from_micros(100));
         while Instant::now() < deadline {
             // Repeat the write, because v1 can miss a newly forked process.
             set_state(freeze_value)?;
@@ -345,7 +345,7 @@ impl Group {
     }
 
     /// Returns the freezer's control file and the values that freeze and thaw it.
-    fn freezer(&self) -> Option<(PathBuf, &'static str, &'static str)> {
+    pub(crate) fn freezer(&self) -> Option<(PathBuf, &'static str, &'static str)> {
         self.paths.iter().find_map(|(hierarchy, path)| {
             if hierarchy.controllers.iter().any(|name| name == "freezer") {
                 return Some((path.join("freezer.state"), "FROZEN", "THAWED"));

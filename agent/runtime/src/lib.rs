@@ -50,6 +50,7 @@ pub use log::is_log_read;
 pub use log::reader::{LogEntry, LogQuery, LogReader};
 pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
+pub use runtime::timed_pause::TimedPause;
 pub use runtime::{Runtime, RuntimeConfig};
 pub use sys::{
     configure_heap, load_classifier, refuse_descriptors, trim_heap, unacknowledged_bytes,
@@ -96,4 +97,5 @@ pub fn set_inherited_fds_cloexec() -> Result<(), RuntimeError> {
 pub fn run_if_shim() {
     shim::run_if_shim();
     archive::run_if_helper();
+    runtime::timed_pause::run_if_watchdog();
 }

@@ -2,6 +2,7 @@
 
 mod create;
 mod shim_client;
+pub(crate) mod timed_pause;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -167,7 +168,7 @@ impl Runtime {
     /// does not exist.
     pub fn pause(&self, id: &str, paused: bool) -> Result<(), RuntimeError> {
         self.check_exists(id)?;
-        self.group(id).freeze(paused)
+        self.group(id).freeze(paused, Duration::MAX)
     }
 
     /// Returns whether the container has been paused with [`Self::pause`].
