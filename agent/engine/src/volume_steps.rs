@@ -6,10 +6,14 @@
 
 mod archive;
 mod backup;
+mod capture;
 mod chunks;
+mod copy;
 mod error;
 mod job;
+mod local_copies;
 mod run;
+mod save;
 mod source;
 mod target;
 
@@ -29,6 +33,7 @@ pub(crate) use chunks::Chunks;
 pub(crate) use error::StepError;
 pub(crate) use job::Job;
 use job::OperationState;
+use local_copies::LocalCopies;
 
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
@@ -51,6 +56,7 @@ pub struct VolumeSteps {
     /// State by operation ID.
     states: Arc<Mutex<BTreeMap<String, Arc<OperationState>>>>,
     reads: Quota<NodeId>,
+    local_copies: LocalCopies,
 }
 
 impl VolumeSteps {
@@ -58,7 +64,8 @@ impl VolumeSteps {
     pub fn new(standalone: StandaloneContainers, tls: ClientTls) -> Self {
         crate::backup::remove_leftovers(&standalone.node().data_dir);
         let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);
-        Self { standalone, tls, states: Arc::default(), reads }
+        let local_copies = LocalCopies::new(&standalone.node().data_dir);
+        Self { standalone, tls, states: Arc::default(), reads, local_copies }
     }
 
     fn node(&self) -> &Node {
@@ -72,6 +79,7 @@ impl VolumeSteps {
             standalone: self.standalone.clone(),
             tls: Arc::clone(&self.tls),
             progress: Arc::clone(&state.progress),
+            local_copies: self.local_copies.clone(),
             step,
             operation,
             state,

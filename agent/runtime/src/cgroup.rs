@@ -319,7 +319,8 @@ impl Group {
             "1" => (file.with_file_name("cgroup.events"), "frozen 1"),
             _ => (file.clone(), freeze_value),
         };
-        let (deadline, mut pause) = (Instant::now() + limit.min(FREEZE_TIMEOUT), Duration::from_micros(100));
+        let (deadline, mut pause) =
+            (Instant::now() + limit.min(FREEZE_TIMEOUT), Duration::from_micros(100));
         while Instant::now() < deadline {
             // Repeat the write, because v1 can miss a newly forked process.
             set_state(freeze_value)?;

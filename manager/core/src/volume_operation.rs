@@ -6,6 +6,7 @@
 //! commit abandons the operation, and any failure after it is retried.
 
 pub mod backup;
+mod copy;
 mod error;
 mod group;
 mod machine;
@@ -16,11 +17,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind, VolumeOperationStatus,
-    VolumePhase,
+    BackupResult, ReportVolumeStepRequest, VolumeOperation, VolumeOperationKind,
+    VolumeOperationStatus, VolumePhase,
 };
 use shoal_proto::{NodeId, VolumeId};
 
+pub use copy::start_copy;
 pub use error::OperationError;
 pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
@@ -29,6 +31,13 @@ use crate::clock_random::Context;
 use crate::store::{Changes, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume::ready_node;
+
+/// Maximum number of warnings in a stored result.
+const MAX_WARNINGS: usize = 4;
+/// Maximum number of deleted snapshots that a stored result names.
+const MAX_DELETED: usize = 100;
+/// Length of a snapshot ID.
+const MAX_ID_LEN: usize = 64;
 
 /// Creates an operation for [`start`], in which `target` does the work.
 pub fn new(
@@ -112,6 +121,12 @@ pub fn report(
             continue;
         }
         let mut new = old.clone();
+        let results = report.results.iter().filter(|(name, _)| old.jobs.contains_key(*name));
+        new.results.extend(results.map(|(name, result)| (name.clone(), bounded(result))));
+        // This repeats the report of the first online step.
+        if old.captured && new.results.is_empty() && report.error.is_empty() {
+            continue;
+        }
         new.step_done = report.error.is_empty();
         new.error = truncate(&report.error, MAX_TEXT_LEN);
         if !report.outcome.is_empty() {
@@ -120,6 +135,20 @@ pub fn report(
         if new != *old {
             changes.update(context, Volume { operation: Some(new), ..(**volume).clone() });
         }
+    }
+}
+
+/// Limits the size of a result that a node has reported.
+fn bounded(result: &BackupResult) -> BackupResult {
+    let texts = |all: &[String], count: usize, length: usize| -> Vec<String> {
+        all.iter().take(count).map(|text| truncate(text, length)).collect()
+    };
+    BackupResult {
+        snapshot_id: truncate(&result.snapshot_id, MAX_ID_LEN),
+        warnings: texts(&result.warnings, MAX_WARNINGS, MAX_TEXT_LEN),
+        inconsistency: truncate(&result.inconsistency, MAX_TEXT_LEN),
+        deleted: texts(&result.deleted, MAX_DELETED, MAX_ID_LEN),
+        ..*result
     }
 }
 

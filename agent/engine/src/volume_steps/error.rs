@@ -14,13 +14,15 @@ pub(crate) enum StepError {
     Volume(#[from] VolumeError),
     #[error(transparent)]
     Backup(#[from] BackupError),
+    #[error(transparent)]
+    Capture(#[from] super::capture::CaptureError),
     #[error("this node has no such volume operation for the caller")]
     NotAssigned,
     #[error("volume {volume} is in use by container {container}; stop that container first")]
     InUse { volume: String, container: String },
     #[error("cannot read from the source node: {0}")]
     Source(String),
-    #[error("the agent restarted during the final pass")]
+    #[error("the agent restarted during the final pass or the upload")]
     Restarted,
     #[error("the client did not send the archive")]
     NoArchive,

@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use shoal_proto::v1::{VolumeOperation, VolumeStep};
+use shoal_proto::v1::{BackupJob, BackupResult, BackupSecrets, VolumeOperation, VolumeStep};
 use tokio::sync::{Mutex, Notify};
 
 use super::StepError;
 use super::archive::Upload;
+use super::local_copies::LocalCopies;
+use super::save::Contents;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
 use crate::volume::VolumeError;
@@ -23,6 +25,10 @@ pub(super) struct OperationState {
     pub(super) indexes: Mutex<BTreeMap<String, File>>,
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) upload_arrived: Notify,
+    /// What the previous step of an offline backup has captured.
+    pub(super) contents: Mutex<Option<Contents>>,
+    /// The results for the next report, by volume name.
+    pub(super) results: parking_lot::Mutex<BTreeMap<String, BackupResult>>,
 }
 
 /// One step of an operation.
@@ -33,6 +39,7 @@ pub(crate) struct Job {
     pub(crate) operation: VolumeOperation,
     /// Number of bytes processed, which clients display.
     pub(crate) progress: Arc<AtomicU64>,
+    pub(super) local_copies: LocalCopies,
     pub(super) tls: super::ClientTls,
     pub(super) state: Arc<OperationState>,
 }
@@ -42,7 +49,20 @@ impl Job {
         self.standalone.node()
     }
 
-    /// Returns the name of the volume. Only a move can have several.
+    /// Returns the parameters and secrets of a backup or restore for one of the volumes.
+    pub(crate) fn parameters(&self, name: &str) -> Result<(&BackupJob, &BackupSecrets), StepError> {
+        self.operation.job(name).zip(self.step.secrets(name)).ok_or(StepError::NotAssigned)
+    }
+
+    /// Adds a volume's result to the step's report, even if the step fails later.
+    pub(crate) fn set_result(&self, name: &str, result: BackupResult) {
+        // A leader with protocol version 9 assigns no `jobs`, and rejects a report with results.
+        if self.operation.jobs.contains_key(name) {
+            self.state.results.lock().insert(name.to_owned(), result);
+        }
+    }
+
+    /// Returns the name of the first volume.
     pub(crate) fn volume(&self) -> &str {
         self.step.volumes.keys().next().map_or("", String::as_str)
     }

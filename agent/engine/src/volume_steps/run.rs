@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
 use tokio::time::{sleep, timeout};
 
-use super::{Job, StepError, archive, backup, target};
+use super::{Job, StepError, archive, backup, copy, save, target};
 use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
@@ -37,8 +37,9 @@ async fn work(job: &Job) -> Result<String, StepError> {
         VolumeOperationKind::Move => target::copy(job).await.map(|()| String::new()),
         VolumeOperationKind::Import => archive::extract(job).await.map(|()| String::new()),
         VolumeOperationKind::Backup | VolumeOperationKind::OfflineBackup => {
-            backup::back_up(job).await
+            save::back_up(job).await
         }
+        VolumeOperationKind::Copy => copy::fill(job).await.map(|()| String::new()),
         VolumeOperationKind::Restore => backup::restore(job).await,
         VolumeOperationKind::Unspecified => Err(StepError::NotAssigned),
     }
@@ -85,7 +86,8 @@ async fn report(job: &Job, result: Result<String, StepError>) {
         Err(error) => (String::new(), format!("node {}: {error}", node.name)),
     };
     let (operation_id, phase) = (job.operation.id.clone(), job.operation.phase);
-    let request = ReportVolumeStepRequest { operation_id, phase, error, outcome };
+    let results = std::mem::take(&mut *job.state.results.lock());
+    let request = ReportVolumeStepRequest { operation_id, phase, error, outcome, results };
     loop {
         if let Some(mut leader) = node.leader_client.leader(REPORT_TIMEOUT).await
             && let Ok(Ok(_)) =

@@ -32,10 +32,12 @@ pub(crate) async fn follow(
 ) -> anyhow::Result<VolumeOperationStatus> {
     let operation = started.operation.clone().unwrap_or_default();
     let bar = if output::on_terminal() { ProgressBar::no_length() } else { ProgressBar::hidden() };
-    match operation.backup {
-        // restic's progress is not reported.
-        Some(_) => bar.set_style(ProgressStyle::default_spinner()),
-        None => set_total(&bar, total_bytes),
+    match operation.kind() {
+        // The progress of restic and of local copies is not reported.
+        Kind::Backup | Kind::OfflineBackup | Kind::Restore | Kind::Copy => {
+            bar.set_style(ProgressStyle::default_spinner())
+        }
+        _ => set_total(&bar, total_bytes),
     }
     let ended = tokio::select! {
         ended = wait(client.clone(), started.clone(), &bar) => Some(ended),
@@ -101,11 +103,16 @@ fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> Stri
             format!("Committed; retrying after an error: {}", operation.error)
         }
         (VolumePhase::Committed, _) => format!("Committed; switching to the new copy on {target}"),
-        (VolumePhase::Offline, Kind::Move) => "Copying the remaining changes".to_owned(),
+        (VolumePhase::Offline, _) if operation.backup.is_none() => {
+            "Copying the remaining changes".to_owned()
+        }
         (_, Kind::Move | Kind::Unspecified) => {
             format!("Copying {volumes} from {} to {target}", status.source_node_name)
         }
-        (VolumePhase::Online, Kind::OfflineBackup) => "Checking the repository".to_owned(),
+        (VolumePhase::Online, Kind::OfflineBackup) if !operation.captured => {
+            "Checking the repository and copying the files".to_owned()
+        }
+        (_, Kind::Copy) => format!("Copying the data for {volumes} on {target}"),
         (_, Kind::Import) => format!("Importing {volumes} on {target}"),
         (_, Kind::Restore) => format!("Restoring {volumes} on {target}"),
         (_, Kind::Backup | Kind::OfflineBackup) => format!("Backing up {volumes} on {target}"),

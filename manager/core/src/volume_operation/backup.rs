@@ -3,6 +3,7 @@
 //! A volume's policy is part of the stack that declares it. An operation has a copy of the policy,
 //! which names its secrets. Their contents are added only to messages for the node that runs restic.
 
+pub(super) mod begin;
 pub(crate) mod history;
 pub mod policy;
 mod schedule;
@@ -13,11 +14,12 @@ use std::time::Duration;
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
-    BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSecrets, BackupSource,
-    BackupStatus, NodeState, ReadSnapshotsRequest, RestoreVolumeRequest, VolumeOperation,
+    BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSource, BackupStatus,
+    NodeState, ReadSnapshotsRequest, RestoreVolumeRequest, VolumeOperation,
     VolumeOperationKind as Kind, VolumePhase,
 };
 
+pub(crate) use begin::begin;
 pub use policy::PolicyError;
 pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users, secrets};
 pub(crate) use schedule::BackupScheduler;
@@ -46,22 +48,7 @@ pub fn start_backup(
     if request.stop {
         (policy.stop, policy.pause, policy.dump) = (true, false, None);
     }
-    begin(store, (**volume).clone(), policy, context, changes)
-}
-
-fn begin(
-    store: &Store,
-    volume: Volume,
-    policy: BackupPolicy,
-    context: &mut Context<'_>,
-    changes: &mut Changes,
-) -> Result<String, OperationError> {
-    let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
-    let mut operation =
-        new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
-    operation.backup = Some(BackupJob { policy: Some(policy), ..BackupJob::default() });
-    start(store, volume, &operation, context, changes)?;
-    Ok(operation.id)
+    begin(store, (**volume).clone(), policy, "", context, changes).map(|started| started.id)
 }
 
 /// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID.
@@ -134,16 +121,6 @@ fn reading_node<'a, 'v>(
         ("", None) => lookup::node(store, &source.default_node),
         (name, _) => lookup::node(store, name),
     }
-}
-
-/// Returns the secrets that `node` needs for its part in `operation`.
-pub(super) fn step_secrets(
-    store: &Store,
-    operation: &VolumeOperation,
-    node: &str,
-) -> Option<BackupSecrets> {
-    let repository = operation.backup.as_ref()?.policy.as_ref()?.repository.as_ref()?;
-    (operation.target_node_id == node).then(|| secrets(store, repository))
 }
 
 /// Returns the time between scheduled backups, if `operation` is a backup whose policy has a

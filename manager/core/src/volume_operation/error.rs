@@ -13,6 +13,8 @@ pub enum OperationError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Backup(#[from] super::backup::PolicyError),
+    #[error(transparent)]
+    Paused(#[from] crate::store::PausedError),
     #[error("no such volume operation; a newer operation may have replaced it")]
     Unknown,
     #[error(
@@ -31,6 +33,11 @@ pub enum OperationError {
     /// A node reported that its step failed.
     #[error("{0}")]
     Step(String),
+    #[error(
+        "pausing services or reading a host path needs a release after 0.1 on node {0} and on all \
+         managers; upgrade them, or back up a named volume with --stop"
+    )]
+    CannotCapture(String),
     #[error("node {0} is down or was removed")]
     NodeDown(String),
     #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]

@@ -17,7 +17,7 @@ use crate::volume::placement::newer_copy;
 pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
     let phases: &[VolumePhase] = match kind {
         Kind::Move => &[Online, Stopping, Offline, Committed],
-        Kind::Import | Kind::Restore => &[Online, Stopping, Committed],
+        Kind::Import | Kind::Restore | Kind::Copy => &[Online, Stopping, Committed],
         Kind::Backup => &[Online],
         Kind::OfflineBackup => &[Online, Stopping, Offline],
         Kind::Unspecified => &[],
@@ -27,7 +27,7 @@ pub(super) fn next_phase(kind: Kind, phase: VolumePhase) -> VolumePhase {
 
 /// Returns whether an operation of this kind needs the current copy.
 pub(super) fn reads_volume(kind: Kind) -> bool {
-    !matches!(kind, Kind::Import | Kind::Restore)
+    !matches!(kind, Kind::Import | Kind::Restore | Kind::Copy)
 }
 
 /// Advances each running operation by at most one phase.
@@ -69,6 +69,7 @@ fn advance(
     group::check_target(store, volumes, target)?;
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
+    let next = super::backup::begin::reroute(next);
     for volume in volumes {
         let mut volume = (**volume).clone();
         if phase == Committed {

@@ -1,8 +1,9 @@
 //! Describes running operations to the nodes that take part in them.
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{PullPolicy, VolumeStep, VolumeSteps};
+use shoal_proto::v1::{BackupJob, PullPolicy, VolumeStep, VolumeSteps};
 
+use super::backup::policy;
 use super::{by_operation, group, ready_node};
 use crate::store::Store;
 
@@ -19,9 +20,18 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
         let pulled = group::services(store, &volumes).filter(|service| {
             service.spec.task.iter().any(|spec| spec.pull() != PullPolicy::Never)
         });
+        let secrets = |job: &BackupJob| {
+            let repository = job.policy.as_ref()?.repository.as_ref()?;
+            (operation.target_node_id == node.to_string())
+                .then(|| policy::secrets(store, repository))
+        };
+        let jobs = operation.jobs.iter();
         VolumeStep {
             operation: Some(operation.clone()),
-            backup_secrets: super::backup::step_secrets(store, operation, &node.to_string()),
+            backup_secrets: operation.backup.as_ref().and_then(secrets),
+            job_secrets: jobs
+                .filter_map(|(name, job)| Some((name.clone(), secrets(job)?)))
+                .collect(),
             volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
             images: pulled.map(|service| service.image_to_prefetch()).collect(),

@@ -1,0 +1,199 @@
+//! Copies volumes as of one instant (docs/internals/decisions/0091).
+//!
+//! [`approach`] copies most of the data while the volumes are in use. [`complete`] then copies the
+//! difference while their users are stopped, and [`complete_paused`] while they are paused. All
+//! three block.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use shoal_files::SafeDir;
+use shoal_files::free_space::spare_bytes;
+use shoal_files::mirror::LocalMirror;
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::BackupPolicy;
+use shoal_runtime::RuntimeError;
+use tokio_util::sync::CancellationToken;
+
+use super::{Job, StepError};
+
+const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(30);
+/// A difference of up to this size is left to the last pass, which saves flushing the disk.
+const MAX_DEFERRED_BYTES: u64 = 4 << 20;
+/// A pass that takes longer is followed by another, to shorten the pause.
+const SHORT_PASS: Duration = Duration::from_millis(100);
+/// Maximum number of pauses if containers start or stop meanwhile. They share one limit.
+const MAX_PAUSES: usize = 3;
+/// How long a capture waits for the pauses of others.
+const TURN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Held during a pause, so that no capture resumes a container that another needs paused.
+static TURN: Mutex<()> = Mutex::new(());
+
+/// Why volumes cannot be copied as of one instant.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CaptureError {
+    #[error("a local copy needs {} MiB of disk space, but only {} MiB are available", .needed.div_ceil(1 << 20), .spare >> 20)]
+    Space { needed: u64, spare: u64 },
+    #[error("copying the last changes would take about {estimate:.1?}, but max_pause is {limit:?}")]
+    Estimate { estimate: Duration, limit: Duration },
+    #[error("copying the last changes took longer than max_pause ({0:?})")]
+    Limit(Duration),
+    #[error("containers that use the volume started or stopped during the pause")]
+    Disturbed,
+    #[error("the pause for another volume has not ended")]
+    Busy,
+    #[error("cannot pause the containers: {0}")]
+    Pause(#[from] RuntimeError),
+    #[error("cannot make a local copy: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// A volume's data directory and its copy.
+pub(super) struct Pair<'a> {
+    pub(super) source: PathBuf,
+    pub(super) mirror: &'a mut LocalMirror,
+}
+
+/// What ends a capture early.
+pub(super) struct Limits {
+    max_pause: Duration,
+    canceled: CancellationToken,
+}
+
+impl Limits {
+    fn check_canceled(&self) -> io::Result<()> {
+        if self.canceled.is_cancelled() { Err(io::Error::other("canceled")) } else { Ok(()) }
+    }
+}
+
+/// Runs `work` on a blocking thread, with the operation's shortest `max_pause`. Dropping the future
+/// cancels the work.
+pub(super) async fn run<T: Send + 'static>(
+    job: &Job,
+    work: impl FnOnce(&Job, &Limits) -> Result<T, StepError> + Send + 'static,
+) -> Result<T, StepError> {
+    let limits = Limits { max_pause: max_pause(job), canceled: CancellationToken::new() };
+    let _cancel = limits.canceled.clone().drop_guard();
+    job.blocking(move |job| work(job, &limits)).await
+}
+
+fn max_pause(job: &Job) -> Duration {
+    let limit = |one: &BackupPolicy| one.max_pause.as_ref().map_or(DEFAULT_MAX_PAUSE, std_duration);
+    let of_backups = job.operation.jobs.values().flat_map(|one| &one.policy);
+    let of_copies = job.operation.originals.values().flat_map(|one| &one.policy);
+    of_backups.chain(of_copies).map(limit).min().unwrap_or(DEFAULT_MAX_PAUSE)
+}
+
+/// Checks the free space, and copies until the copies no longer gain on the writers. Returns the
+/// estimated duration of the last pass.
+pub(super) fn approach(
+    job: &Job,
+    pairs: &mut [Pair<'_>],
+    limits: &Limits,
+) -> Result<Duration, CaptureError> {
+    let check = || limits.check_canceled();
+    let mut previous = Duration::MAX;
+    loop {
+        let (started, mut changed, mut needed) = (Instant::now(), 0, 0);
+        for pair in pairs.iter_mut() {
+            let survey = pair.mirror.survey(&SafeDir::from_path(&pair.source)?, &check)?;
+            changed += survey.changed_bytes;
+            needed += survey.needed_bytes;
+        }
+        let surveyed = started.elapsed();
+        make_room(job, needed)?;
+        if changed <= MAX_DEFERRED_BYTES {
+            return Ok(surveyed);
+        }
+        let mut elapsed = Duration::ZERO;
+        for pair in pairs.iter_mut() {
+            elapsed += pair.mirror.approach(&SafeDir::from_path(&pair.source)?, &check)?;
+        }
+        if elapsed < SHORT_PASS.min(limits.max_pause) || elapsed > previous / 2 {
+            return Ok(elapsed.min(previous));
+        }
+        previous = elapsed;
+    }
+}
+
+fn make_room(job: &Job, needed: u64) -> Result<(), CaptureError> {
+    loop {
+        let spare = spare_bytes(&job.node().data_dir)?;
+        if needed <= spare {
+            return Ok(());
+        }
+        if !job.local_copies.evict_one() {
+            return Err(CaptureError::Space { needed, spare });
+        }
+    }
+}
+
+/// Returns the containers that can write to the job's volumes, and whether each has processes.
+fn writers(job: &Job) -> BTreeMap<String, bool> {
+    let ids = job.step.volumes.keys().flat_map(|name| job.writers(name));
+    ids.map(|id| (id.clone(), !job.node().runtime.processes(&id).is_empty())).collect()
+}
+
+/// Fails if a running container would have to wait for longer than the limit.
+pub(super) fn check_estimate(
+    job: &Job,
+    estimate: Duration,
+    limits: &Limits,
+) -> Result<(), CaptureError> {
+    match estimate > limits.max_pause && writers(job).into_values().any(|is_running| is_running) {
+        true => Err(CaptureError::Estimate { estimate, limit: limits.max_pause }),
+        false => Ok(()),
+    }
+}
+
+/// Runs the last pass. It must end within the limit if users have been waiting `since` some time.
+pub(super) fn complete(
+    pairs: &mut [Pair<'_>],
+    limits: &Limits,
+    since: Option<Instant>,
+) -> Result<(), CaptureError> {
+    let is_late = || since.is_some_and(|since| since.elapsed() >= limits.max_pause);
+    let check = || match is_late() {
+        true => Err(io::Error::from(io::ErrorKind::TimedOut)),
+        false => limits.check_canceled(),
+    };
+    let copied = pairs
+        .iter_mut()
+        .try_for_each(|pair| pair.mirror.complete(&SafeDir::from_path(&pair.source)?, &check));
+    if is_late() { Err(CaptureError::Limit(limits.max_pause)) } else { Ok(copied?) }
+}
+
+/// Runs the last pass while the volumes' users are paused. Returns the duration of the pause.
+pub(super) fn complete_paused(
+    job: &Job,
+    pairs: &mut [Pair<'_>],
+    limits: &Limits,
+) -> Result<Duration, CaptureError> {
+    let runtime = &job.node().runtime;
+    let _turn = TURN.try_lock_for(TURN_TIMEOUT).ok_or(CaptureError::Busy)?;
+    let mut since = None;
+    for _ in 0..MAX_PAUSES {
+        limits.check_canceled()?;
+        let before = writers(job);
+        let running = before.iter().filter(|(_, is_running)| **is_running);
+        let running: Vec<String> = running.map(|(id, _)| id.clone()).collect();
+        let paused = (!running.is_empty()).then(|| {
+            let spent = since.get_or_insert_with(Instant::now).elapsed();
+            runtime.pause_for(&running, limits.max_pause.saturating_sub(spent))
+        });
+        let _pause = match paused.transpose() {
+            Err(_) if writers(job) != before => continue,
+            paused => paused?,
+        };
+        complete(pairs, limits, since)?;
+        // Stopping a container resumes it.
+        if writers(job) == before && running.iter().all(|id| runtime.is_paused(id)) {
+            return Ok(since.map_or(Duration::ZERO, |since| since.elapsed()));
+        }
+    }
+    Err(CaptureError::Disturbed)
+}

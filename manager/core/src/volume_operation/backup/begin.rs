@@ -1,0 +1,168 @@
+//! Starts the backup of a volume together with the volumes that must be from the same instant, and
+//! orders its steps.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_proto::VolumeId;
+use shoal_proto::protocol::Feature;
+use shoal_proto::v1::{
+    BackupJob, BackupPolicy, VolumeOperation, VolumeOperationKind as Kind, VolumePhase, VolumeState,
+};
+
+use super::{history, policy};
+use crate::clock_random::Context;
+use crate::store::{Change, Changes, Object, Store, Volume};
+use crate::upgrade::cluster_protocol;
+use crate::volume::placement::newer_copy;
+use crate::volume_operation::{OperationError, new, start_group};
+
+/// A backup that has started.
+pub(crate) struct Started {
+    /// The operation's ID.
+    pub(crate) id: String,
+    pub(crate) volumes: Vec<VolumeId>,
+}
+
+/// Starts backing up `volume` with its effective policy. `run_id` is empty outside a backup run.
+pub(crate) fn begin(
+    store: &Store,
+    volume: Volume,
+    policy: BackupPolicy,
+    run_id: &str,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<Started, OperationError> {
+    store.check_not_paused()?;
+    let node = volume.node.ok_or_else(|| OperationError::NoData(volume.name.clone()))?;
+    let mut operation =
+        new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
+    let mut volumes = Vec::new();
+    if can_capture(store, &volume) {
+        for (volume, mut policy) in group(store, volume, policy, !run_id.is_empty(), changes) {
+            let mut job = BackupJob { run_id: run_id.to_owned(), ..BackupJob::default() };
+            policy.pause = pauses(&policy);
+            if policy.pause && has_remote_users(store, &volume) {
+                policy.pause = false;
+                job.inconsistency = "tasks on several nodes use the volume".to_owned();
+            }
+            job.policy = Some(policy);
+            history::stamp(store, &volume, &mut job);
+            operation.jobs.insert(volume.name.clone(), job);
+            volumes.push(Arc::new(volume));
+        }
+    } else if pauses(&policy) || volume.is_path() {
+        return Err(OperationError::CannotCapture(volume.node_name));
+    } else {
+        operation.backup = Some(BackupJob { policy: Some(policy), ..BackupJob::default() });
+        volumes.push(Arc::new(volume));
+    }
+    start_group(store, &volumes, &operation, context, changes)?;
+    Ok(Started { id: operation.id, volumes: volumes.iter().map(|volume| volume.id).collect() })
+}
+
+/// Returns whether neither the managers nor the volume's node are too old to make local copies.
+pub(in crate::volume_operation) fn can_capture(store: &Store, volume: &Volume) -> bool {
+    let node = volume.node.and_then(|node| store.node(node));
+    Feature::ClusterBackups.is_in(cluster_protocol(store))
+        && node.is_none_or(|node| Feature::ClusterBackups.is_in(node.description.protocol))
+}
+
+fn pauses(policy: &BackupPolicy) -> bool {
+    policy.pause && !policy.stop && policy.dump.is_none()
+}
+
+/// Returns whether shared storage has users that the volume's node cannot pause.
+fn has_remote_users(store: &Store, volume: &Volume) -> bool {
+    let mut tasks = store.volume_tasks(volume.id).filter(|task| task.holds_resources());
+    volume.storage.shared && tasks.any(|task| task.node.is_some() && task.node != volume.node)
+}
+
+/// Returns `first` and the idle volumes that are captured with it. These never cause another
+/// service to be stopped. Outside a run, a volume with another schedule stays out, because
+/// additional snapshots would shorten its history.
+fn group(
+    store: &Store,
+    first: Volume,
+    policy: BackupPolicy,
+    is_run: bool,
+    changes: &Changes,
+) -> Vec<(Volume, BackupPolicy)> {
+    let can_pause =
+        |volume: &Volume, policy: &BackupPolicy| pauses(policy) && !has_remote_users(store, volume);
+    let is_regular =
+        policy::effective(store, &first, None).is_ok_and(|own| own.repository == policy.repository);
+    let is_captured = policy.stop || can_pause(&first, &policy);
+    let Some(node) = first.node.filter(|_| is_regular && is_captured) else {
+        return vec![(first, policy)];
+    };
+    let is_scheduled = store
+        .volume(first.id)
+        .is_some_and(|old| old.backup.scheduled_at != first.backup.scheduled_at);
+    let mut others: Vec<&Arc<Volume>> = store.node_volumes(node).collect();
+    others.retain(|other| {
+        other.id != first.id
+            && (other.node, other.state) == (first.node, VolumeState::Ready)
+            && other.running_operation().is_none()
+    });
+    let mut group = vec![(first.clone(), policy.clone())];
+    let mut next = 0;
+    while let Some((member, _)) = group.get(next).cloned() {
+        for other in others.extract_if(.., |other| share_a_task(&member, other)) {
+            let Ok(own) = policy::effective(store, other, None) else { continue };
+            let fits = match policy.stop {
+                true => (own.stop || can_pause(other, &own)) && stops_with(other, &first),
+                false => can_pause(other, &own),
+            };
+            let is_due =
+                is_run || (&own.schedule, &own.time_zone) == (&policy.schedule, &policy.time_zone);
+            if fits && is_due && newer_copy(store, other).is_none() && !is_changed(changes, other) {
+                let mut other = (**other).clone();
+                if is_scheduled {
+                    other.backup.scheduled_at = first.backup.scheduled_at;
+                }
+                group.push((other, own));
+            }
+        }
+        next += 1;
+    }
+    group
+}
+
+/// Returns whether the change set already writes the volume's record.
+fn is_changed(changes: &Changes, volume: &Volume) -> bool {
+    changes.as_slice().iter().any(
+        |change| matches!(change, Change::Put { object: Object::Volume(new), .. } if new.id == volume.id),
+    )
+}
+
+fn services(volume: &Volume) -> BTreeSet<&str> {
+    volume.services().collect()
+}
+
+fn share_a_task(a: &Volume, b: &Volume) -> bool {
+    a.slot.zip(b.slot).is_none_or(|(a, b)| a == b) && !services(a).is_disjoint(&services(b))
+}
+
+/// Returns whether all users of `volume` also use `stopped`.
+fn stops_with(volume: &Volume, stopped: &Volume) -> bool {
+    (stopped.slot.is_none() || stopped.slot == volume.slot)
+        && services(volume).is_subset(&services(stopped))
+}
+
+/// Adjusts the transition of an offline backup to the phase in `next`. The backup ends with the step
+/// that has results. After its offline step, it is online again to upload the local copy.
+pub(in crate::volume_operation) fn reroute(mut next: VolumeOperation) -> VolumeOperation {
+    if next.kind() == Kind::OfflineBackup && !next.jobs.is_empty() {
+        if !next.results.is_empty() {
+            next.set_phase(VolumePhase::Succeeded);
+        } else if next.phase() == VolumePhase::Succeeded {
+            next.set_phase(VolumePhase::Online);
+            next.captured = true;
+        }
+    }
+    next
+}
+
+#[cfg(test)]
+mod tests;
