@@ -182,6 +182,9 @@ pub struct BackupJob {
     /// Whether the repository is not that of the volume's policy.
     #[prost(bool, tag = "39")]
     pub manual: bool,
+    /// Why the managers have dropped the policy's pause. The snapshot is then marked as inconsistent.
+    #[prost(string, tag = "30")]
+    pub inconsistency: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
