@@ -25,9 +25,8 @@ const VOLUMES: [(&str, &str); 8] = [
 
 fn cluster(node_protocol: u32) -> Cluster {
     let (mut cluster, mut app, mut host) = (Cluster::default(), stack(1, "app"), node(1));
-    let mut settings = crate::store::Cluster::default();
-    settings.state.protocol = PROTOCOL_VERSION;
-    cluster.put(settings);
+    let state = shoal_proto::v1::ClusterState { protocol: PROTOCOL_VERSION, ..Default::default() };
+    cluster.put(crate::store::Cluster { meta: Default::default(), state });
     host.description.protocol = node_protocol;
     cluster.put(host);
     let declare = |(name, _): (&str, &str)| {
