@@ -4,7 +4,9 @@
 mod conflicts;
 mod error;
 mod implicit_stack;
+mod isolation;
 mod label;
+mod sharing;
 mod manual_scale;
 mod network_attachments;
 mod network_mode;
@@ -25,6 +27,8 @@ mod writers;
 
 pub use error::DeployError;
 pub use implicit_stack::join_labeled_stack;
+pub(crate) use isolation::CloneNames;
+pub use isolation::isolate_clone;
 pub use label::STACK_LABEL;
 pub(crate) use label::STACK_LABELS;
 pub use network_attachments::lan_port_warning;

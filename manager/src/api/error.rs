@@ -89,6 +89,8 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::IngressPort { .. }
         | DeployError::AgentPort { .. }
         | DeployError::HiddenFiles { .. }
+        | DeployError::SharedVolume { .. }
+| DeployError::CloneOverride { .. }
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }

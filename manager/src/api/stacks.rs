@@ -147,13 +147,16 @@ fn decide_deploy(
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
     check_available(store, request.rollout.is_some(), "setting rollout options")?;
     let mut merged = spec.clone();
+merged.clone_origin = None;
+// Rotated secrets are found by name, and a clone has its own names.
+let overrides = deploy::isolate_clone(store, &mut merged);
     let notes =
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =
         deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
-    summary.notes.extend(notes);
+    summary.notes.extend(overrides.into_iter().chain(notes));
     check_revision(store, &spec.name, request.expected_revision).or_else(|mismatch| {
         // A client repeats its request if the leader failed before it responded.
         let next = request.expected_revision.map(|expected| expected.saturating_add(1));

@@ -34,6 +34,8 @@ pub(super) struct StackVolumes {
     /// Patterns to keep: external volumes, even if this stack once created them, and volumes of
     /// other stacks.
     external: Vec<String>,
+    /// The volumes that were filled when the stack was cloned.
+    copied: Vec<String>,
 }
 
 /// A stack's volumes on one node.
@@ -72,6 +74,7 @@ impl StackVolumes {
             services: services.collect(),
             names: names(false),
             external,
+            copied: spec.clone_origin.iter().flat_map(|origin| origin.volumes.clone()).collect(),
         }
     }
 
@@ -83,9 +86,9 @@ impl StackVolumes {
 
     /// Returns whether `volume` belongs to the stack, by both name and label.
     fn owns(&self, volume: &Volume) -> bool {
-        // A volume that was filled from a project path has no label until a task mounts it.
+        // A volume that was filled from a project path or by a clone has no label until a task mounts it.
         let is_seeded = volume.name.starts_with(&format!("{}_project-", self.stack))
-            && self.names.contains(&volume.name);
+            && self.names.contains(&volume.name) || self.copied.contains(&volume.name);
         self.matches_name(&volume.name)
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }

@@ -83,7 +83,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
         "ServiceSpec",
         "name labels task mode ports endpoint_mode depends_on update rollback schedule sticky routes",
     ),
-    ("StackSpec", "name volumes source inactive project_secrets"),
+    ("StackSpec", "name volumes source inactive project_secrets clone_origin"),
     ("StackVolume", "key name external options backup"),
     (
         "TaskSpec",

@@ -33,6 +33,10 @@ pub(super) fn applies(
     condition: AlertCondition,
     now: SystemTime,
 ) -> bool {
+    // The notifiers are the original's, and a clone is a place for experiments.
+    if store.stack_by_name(stack).is_some_and(|one| one.spec.clone_origin.is_some()) {
+        return true;
+    }
     active(store, now).filter_map(|silence| silence.scope.as_ref()).any(|scope| {
         ["", stack].contains(&scope.stack.as_str())
             && ["", subject].contains(&scope.subject.as_str())

@@ -232,6 +232,29 @@ pub enum DeployError {
         /// The other stack.
         stack: String,
     },
+    /// The stack would start writing to a volume that services outside it write to.
+    #[error(
+        "volume {name} is written by {}, and a second writer corrupts most databases; give the \
+         volume another name, mount it read-only, declare it \"external: true\" to share it, or \
+         copy the other stack with \"ctl stack clone\"", .services.join(", ")
+    )]
+    SharedVolume {
+        /// The volume name.
+        name: String,
+        /// The other writers.
+        services: Vec<String>,
+    },
+    /// A change to one service would undo the overrides of a clone.
+    #[error(
+        "stack {stack} is a clone, and the change conflicts with its overrides ({}); see \"ctl \
+         stack clone --help\"", .overrides.join("; ")
+    )]
+    CloneOverride {
+        /// The clone.
+        stack: String,
+        /// Descriptions of the overrides.
+        overrides: Vec<String>,
+    },
     /// The stack is still being removed.
     #[error("stack {name} is being removed; deploy it again when it is gone")]
     Removing {

@@ -57,6 +57,7 @@ pub fn deploy_stack(
 ) -> Result<DeploySummary, DeployError> {
     let services = spec.services.iter_mut().filter_map(|declared| declared.spec.as_mut());
     services.for_each(|service| canonicalize(&mut service.ports));
+    let overrides = super::isolate_clone(store, &mut spec);
     validate::stack(&spec, context.now)?;
     backup::check_stack(store, &spec, context.now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
@@ -66,6 +67,7 @@ pub fn deploy_stack(
         return Err(DeployError::Removing { name: spec.name });
     }
     volume::check(store, old.map(|old| &**old), &spec)?;
+    let shared = super::sharing::check(store, &spec, spec.services.iter().flat_map(|one| &one.spec))?;
     let stack = old.map_or_else(|| StackId::from_random(context.bits()), |old| old.id);
     let to_remove = |service: &Service| {
         !declares(&spec, service)
@@ -83,7 +85,8 @@ pub fn deploy_stack(
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
-    deployed.warnings.extend(warnings);
+    deployed.warnings.extend(shared.into_iter().chain(warnings));
+deployed.notes.extend(overrides);
     let mut spec = spec;
     for declared in spec.payloads.iter().filter(|declared| declared.own_secret().is_some()) {
         if let Some((id, name)) = payloads.get(&(PayloadKind::Secret, declared.key.clone())) {

@@ -28,13 +28,14 @@ pub struct WriterOptions {
 /// # Errors
 ///
 /// Returns an error if it is not clear whether replicas share a volume, or if a service would leave
-/// the data in a project path behind.
+/// the data in a project path behind, write to another stack's volume or undo a clone's overrides.
 pub fn check_writers(
     store: &Store,
     options: WriterOptions,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<Vec<String>, DeployError> {
+    let pending_stack = changes.stack_mut().cloned();
     let services = changes.as_slice().iter().filter_map(|change| match change {
         Change::Put { object: Object::Service(one), .. } if !one.removing => Some(Arc::clone(one)),
         _ => None,
@@ -47,6 +48,13 @@ pub fn check_writers(
         shared: Vec::new(),
     };
     for service in services {
+        // The deploy of a whole stack has made these checks.
+        if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit())
+            && let Some(stack) = pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?))
+        {
+            super::isolation::check_service(store, &service)?;
+            check.warnings.extend(super::sharing::check(store, &stack.spec, [&*service.spec].into_iter())?);
+        }
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };
             check.project_path(&service, mount, &name)?;

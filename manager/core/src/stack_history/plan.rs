@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{
-    DiffAction, FieldDiff, ObjectDiff, PlanStackResponse, StackPlan, StackSource, TaskPlan,
+    DiffAction, FieldDiff, ObjectDiff, PlanStackResponse, StackPlan, StackSource, StackSpec, TaskPlan,
     TaskState,
 };
 
@@ -70,6 +70,7 @@ pub fn plan(
     let mut services: Vec<Arc<Service>> =
         summary.stack.into_iter().flat_map(|id| next.stack_services(id)).cloned().collect();
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    note_existing_volumes(store, [&before, &after], &mut plan);
     add_starts(store, &services, &mut plan.changes);
     let changed = services.iter().filter(|new| store.service(new.id) != Some(*new));
     let desired: u64 = changed.clone().map(|one| orchestrator::counts(&next, one).desired).sum();
@@ -84,6 +85,23 @@ pub fn plan(
         Some((volume.name.clone(), next.volume_by_name(&volume.name)?.node?.to_string()))
     });
     Ok(PlanStackResponse { plan: Some(plan), volume_nodes: volume_nodes.collect() })
+}
+
+/// Names the present users of the volumes that are new to the stack, but already have data.
+fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: &mut StackPlan) {
+    for name in after.volumes.iter().map(|volume| &volume.name) {
+        if before.volumes.iter().any(|old| old.name == *name) || store.copies(name).next().is_none() {
+            continue;
+        }
+        for change in plan.changes.iter_mut().filter(|one| one.kind == "volume" && one.name == *name) {
+            change.set_action(DiffAction::Update);
+        }
+        let users: BTreeSet<&str> = store.volumes_named(name).flat_map(|one| one.services()).collect();
+        plan.notes.push(match Vec::from_iter(users).join(", ").as_str() {
+            "" => format!("volume {name} already exists and keeps its data"),
+            users => format!("volume {name} already exists and is used by {users}"),
+        });
+    }
 }
 
 /// Lists the stopped services that start as changed. Their state is not part of a snapshot.

@@ -46,6 +46,11 @@ pub(crate) enum Unavailable {
     Unreported { name: String, node: String },
     #[error("external volume {name} not found on any node; create it with \"ctl volume create\"")]
     External { name: String },
+    #[error(
+        "volume {name} did not receive the original's data; run \"ctl stack rm -v {stack}\" and \
+         clone again, or start empty with \"ctl volume reset {name}\""
+    )]
+    Unfilled { name: String, stack: String },
     #[error("waiting for the {kind} of volume {name}")]
     Held { name: String, kind: shoal_proto::v1::VolumeOperationKind },
 }

@@ -1,0 +1,141 @@
+//! Removes the settings through which a clone's service would take the original's place.
+
+use std::mem::take;
+
+use shoal_proto::spec::namespace::NamespaceMode;
+use shoal_proto::v1::{NetworkAttachmentSpec, PortSpec, ServiceSpec, StackNetwork, TaskSpec};
+
+use super::Isolation;
+
+/// A service with this label, set to the clone's name, keeps the ports and host names that the
+/// original does not have.
+const PUBLISH_LABEL: &str = "shoal.clone.publish";
+/// Prefixes of the labels from which third-party reverse proxies take host names.
+const PROXY_LABELS: [&str; 2] = ["traefik.", "caddy"];
+/// The environment variables from which nginx-proxy takes host names.
+const PROXY_VARIABLES: [&str; 3] = ["VIRTUAL_HOST=", "VIRTUAL_HOST_MULTIPORTS=", "LETSENCRYPT_HOST="];
+
+impl Isolation<'_> {
+    pub(super) fn service(&mut self, spec: &mut ServiceSpec, networks: &mut Vec<StackNetwork>) {
+        let mut notes = self.unpublish(spec);
+        if remove_proxy_settings(spec) {
+            notes.push("has no labels or variables for reverse proxies".to_owned());
+        }
+        if let Some(schedule) = spec.schedule.as_mut().filter(|one| !one.suspended) {
+            schedule.suspended = true;
+            notes.push("has its schedule suspended".to_owned());
+        }
+        spec.depends_on.retain_mut(|one| self.redirect(&mut one.service, &mut notes));
+        if let Some(task) = &mut spec.task {
+            task.volumes_from.retain_mut(|one| self.redirect(&mut one.service, &mut notes));
+            self.namespaces(task, networks, &mut notes);
+            self.addresses(&spec.name, task, &mut notes);
+            self.placement(&spec.name, task, &mut notes);
+        }
+        notes.into_iter().for_each(|text| self.note("service", &spec.name, text));
+    }
+
+    /// Points a reference to a service at the clone. Returns `false` for a service of a third stack.
+    fn redirect(&self, service: &mut String, notes: &mut Vec<String>) -> bool {
+        let own = self.names.counterpart(service);
+        let is_later_change = self.store.stack_by_name(self.names.clone).is_some();
+        if own.as_ref().is_none_or(|own| is_later_change && own != service) {
+            notes.push(format!("does not use service {service}"));
+        }
+        own.map(|own| *service = own).is_some()
+    }
+
+    fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
+        let (store, clone) = (self.store, self.names.clone);
+        let labels = [&spec.labels, &spec.task().container().labels];
+        let may_publish = labels.iter().any(|all| all.get(PUBLISH_LABEL).is_some_and(|name| name == clone));
+        let (mut ports, mut hosts) = (Vec::<PortSpec>::new(), Vec::<String>::new());
+        if let Some(original) = store.stack_by_name(self.names.original).filter(|_| may_publish) {
+            for service in store.stack_services(original.id) {
+                ports.extend(service.spec.ports.iter().filter(|one| one.published_port != 0).cloned());
+                hosts.extend(service.spec.routes.iter().map(|route| route.host.clone()));
+            }
+        }
+        let is_dropped = |port: &mut PortSpec| !may_publish || ports.iter().any(|one| one.overlaps(port));
+        let ports = spec.ports.extract_if(.., is_dropped).map(|port| match port.published_port {
+            0 => format!("does not publish container port {}", port.target_port),
+            number => format!("does not publish port {number}/{}", port.protocol()),
+        });
+        let routes = spec.routes.extract_if(.., |one| !may_publish || hosts.contains(&one.host));
+        ports.chain(routes.map(|route| format!("does not serve {}", route.host))).collect()
+    }
+
+    fn namespaces(&self, task: &mut TaskSpec, networks: &mut Vec<StackNetwork>, notes: &mut Vec<String>) {
+        let Some(container) = &mut task.container else { return };
+        let had_network_mode = !container.network_mode.is_empty();
+        for (key, mode) in [
+            ("network_mode", &mut container.network_mode),
+            ("pid", &mut container.pid_mode),
+            ("ipc", &mut container.ipc_mode),
+            ("uts", &mut container.uts_mode),
+        ] {
+            if let Some(mut service) = NamespaceMode::parse(mode).service().map(str::to_owned) {
+                let is_kept = self.redirect(&mut service, notes);
+                *mode = if is_kept { format!("service:{service}") } else { String::new() };
+            } else if mode == "host" || NamespaceMode::parse(mode).container().is_some() {
+                notes.push(format!("does not use \"{key}: {}\"", take(mode)));
+            }
+        }
+        if had_network_mode && container.network_mode.is_empty() {
+            let network_id = self.default_network(networks);
+            task.networks = vec![NetworkAttachmentSpec { network_id, ..Default::default() }];
+        }
+    }
+
+    /// Drops fixed names and addresses. The original's names become aliases in the clone's networks,
+    /// so that configuration files that contain them reach the clone.
+    fn addresses(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
+        let name = task.container.as_mut().map(|one| take(&mut one.name)).filter(|name| !name.is_empty());
+        notes.extend(name.iter().map(|name| format!("has no container_name {name}")));
+        let original = service.strip_prefix(self.names.clone).map(|rest| format!("{}{rest}", self.names.original));
+        for attached in &mut task.networks {
+            let mac = attached.interface.as_mut().map(|one| take(&mut one.mac_address));
+            let fixed = [take(&mut attached.address), take(&mut attached.address6), mac.unwrap_or_default()];
+            notes.extend(fixed.iter().filter(|one| !one.is_empty()).map(|one| format!("has no fixed address {one}")));
+            for alias in name.iter().chain(&original) {
+                if !attached.aliases.contains(alias) {
+                    attached.aliases.push(alias.clone());
+                }
+            }
+        }
+    }
+
+    fn placement(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
+        if task.priority > 0 {
+            notes.push(format!("has no priority {}, which could preempt the original", take(&mut task.priority)));
+        }
+        for affinity in task.placement.iter_mut().flat_map(|one| &mut one.affinities) {
+            if let Some(own) = self.names.counterpart(&affinity.service) {
+                affinity.service = own;
+            }
+        }
+        if let Some(node) = self.origin.nodes.get(service).and_then(|id| self.store.host(id)) {
+            let (all, pin) = (&mut task.placement.get_or_insert_default().constraints, format!("node.id=={}", node.id));
+            if !all.contains(&pin) {
+                all.push(pin);
+            }
+        }
+    }
+}
+
+/// Removes the settings that would add the service to the original's backends in a third-party
+/// reverse proxy. Returns whether there were any.
+fn remove_proxy_settings(spec: &mut ServiceSpec) -> bool {
+    let mut has_found = false;
+    let mut keep = |text: &str, prefixes: &[&str]| {
+        let is_match = prefixes.iter().any(|prefix| text.starts_with(prefix));
+        has_found |= is_match;
+        !is_match
+    };
+    let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+    container.env.retain(|variable| keep(variable, &PROXY_VARIABLES));
+    for labels in [&mut spec.labels, &mut container.labels] {
+        labels.retain(|key, value| (key == "traefik.enable" && value == "false") || keep(key, &PROXY_LABELS));
+    }
+    has_found
+}

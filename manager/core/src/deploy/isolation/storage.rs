@@ -1,0 +1,159 @@
+//! Gives a clone its own volumes, and makes the storage that it cannot own read-only.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::volume;
+use shoal_proto::v1::{Mount, MountType, StackSpec, StackVolume, VolumeOptions, VolumeReplicas};
+
+use super::Isolation;
+use crate::volume::{describe, mounts};
+
+/// Host directories with the sockets of the agent and of other daemons.
+const SOCKET_DIRS: [&str; 2] = ["/run", "/var/run"];
+
+/// Returns whether a bind mount gives access to sockets, which a read-only mount does not prevent.
+fn has_sockets(mount: &Mount) -> bool {
+    let path = Path::new(&mount.source);
+    mount.docker_socket_role().is_some()
+        || path.extension().is_some_and(|extension| extension == "sock" || extension == "socket")
+        || is_system_path(&mount.source) && SOCKET_DIRS.iter().any(|dir| path.starts_with(dir))
+}
+
+/// Returns whether a volume's data is also reachable without the volume.
+fn has_outside_data(options: Option<&VolumeOptions>) -> bool {
+    options.is_some_and(|own| volume::source(&own.options).is_ok_and(|source| !source.is_private()))
+}
+
+impl Isolation<'_> {
+    pub(super) fn storage(&mut self, stack: &mut StackSpec) {
+        let mut used = Vec::new();
+        for spec in stack.services.iter_mut().flat_map(|one| &mut one.spec) {
+            let Some(container) = spec.task.as_mut().and_then(|task| task.container.as_mut()) else { continue };
+            container.mounts.retain_mut(|one| one.r#type() != MountType::Bind || self.bind(&spec.name, one));
+            let volumes = container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Volume);
+            used.extend(volumes.map(|mount| (&spec.name, mount)));
+        }
+        // The declaration of a host path holds only its backup policy.
+        stack.volumes.retain(|volume| !volume.name.starts_with('/'));
+        for (_, mount) in used.iter().filter(|(_, mount)| !mount.source.is_empty()) {
+            if stack.volumes.iter().all(|one| one.name != mount.source) {
+                let (key, name, options) = (mount.source.clone(), mount.source.clone(), mount.volume.clone());
+                stack.volumes.push(StackVolume { key, name, options, ..Default::default() });
+            }
+        }
+        let mut replaced = BTreeMap::<String, StackVolume>::new();
+        for volume in &mut stack.volumes {
+            let is_shared = used.iter().any(|(_, one)| one.source == volume.name && one.shared_storage);
+            let own = replaced.entry(volume.name.clone()).or_insert_with(|| self.volume(volume, is_shared));
+            *volume = own.clone();
+        }
+        for (service, mount) in used {
+            let own = replaced.get(&mount.source);
+            if let Some(own) = own {
+                (mount.source, mount.external) = (own.name.clone(), own.external);
+                mount.volume = mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
+            }
+            if has_outside_data(mount.volume.as_ref())
+                || own.is_some_and(|own| own.external || has_outside_data(own.options.as_ref()))
+            {
+                mount.no_copy = true;
+                self.make_read_only(service, mount);
+            }
+        }
+    }
+
+    /// Returns the clone's version of a volume. It stays external only if it cannot be copied.
+    fn volume(&mut self, old: &StackVolume, is_shared: bool) -> StackVolume {
+        let mut new = StackVolume { backup: None, ..old.clone() };
+        let has_options_on_node = !has_outside_data(old.options.as_ref())
+            && self.store.copies(&old.name).any(|(_, copy)| copy.external_storage);
+        if has_options_on_node && (old.external || self.names.own(&old.name) != old.name) || is_shared && old.external {
+            return StackVolume { external: true, options: None, ..new };
+        }
+        // The key is the same in every deploy, while the name may contain the stack's name.
+        if old.key == old.name && !old.name.contains("{{") {
+            new.name = self.names.own(&old.name);
+            new.key.clone_from(&new.name);
+        } else if !old.name.contains("{{") {
+            new.name = format!("{}_{}", self.names.clone, old.key);
+        } else if !old.name.starts_with("{{.Service.Name}}") {
+            new.name = self.names.own(&old.name);
+        }
+        if new.name != old.name {
+            self.note("volume", &new.name, format!("replaces {}", old.name));
+        }
+        if old.backup.as_ref().is_some_and(|policy| !policy.disabled) {
+            self.note("volume", &new.name, "has no backup policy");
+        }
+        StackVolume { external: false, options: Some(old.options.clone().unwrap_or_default()), ..new }
+    }
+
+    /// Overrides a bind mount. Returns whether the clone keeps it.
+    fn bind(&mut self, service: &str, mount: &mut Mount) -> bool {
+        if let Some((source, subpath)) = self.copy_of_path(service, mount) {
+            self.note("volume", &source, format!("replaces {}", mount.source));
+            // Like a bind mount, the volume hides the image's files and is shared by the replicas.
+            let replicas = match mount.replicas() {
+                VolumeReplicas::Unspecified => VolumeReplicas::Shared,
+                chosen => chosen,
+            };
+            *mount = Mount {
+                create_host_path: mount.create_host_path && !subpath.is_empty(),
+                source,
+                subpath,
+                target: mount.target.clone(),
+                read_only: mount.read_only,
+                disposable: mount.disposable && !mount.read_only,
+                no_copy: true,
+                replicas: replicas.into(),
+                volume: Some(VolumeOptions::default()),
+                ..Mount::default()
+            };
+            return true;
+        }
+        if has_sockets(mount) {
+            self.note("service", service, format!("does not mount {}", mount.source));
+            return false;
+        }
+        if Path::new(&mount.source) == Path::new("/") && mount.recursive != "disabled" {
+            "disabled".clone_into(&mut mount.recursive);
+            self.note("service", service, "mounts / without its submounts");
+        }
+        self.make_read_only(service, mount);
+        true
+    }
+
+    /// Returns the volume and the subpath that hold the clone's copy of a project path.
+    fn copy_of_path(&self, service: &str, mount: &Mount) -> Option<(String, String)> {
+        let split = |copy: &str| {
+            let (name, subpath) = copy.split_once('/').unwrap_or((copy, ""));
+            (name.to_owned(), subpath.trim_matches('/').to_owned())
+        };
+        for (root, copy) in &self.origin.paths {
+            if let Ok(rest) = Path::new(&mount.source).strip_prefix(root) {
+                return Some(split(&format!("{copy}/{}", rest.display())));
+            }
+        }
+        // Another checkout of the project has other paths.
+        let old = self.store.service_by_name(service).filter(|_| !mount.node_id.is_empty())?;
+        let old = mounts::of_service(old).find(|old| old.target == mount.target)?;
+        let is_copy = self.origin.paths.values().any(|copy| split(copy).0 == old.source);
+        is_copy.then(|| (old.source.clone(), old.subpath.clone()))
+    }
+
+    fn make_read_only(&mut self, service: &str, mount: &mut Mount) {
+        if mount.recursive == "writable" {
+            (mount.read_only, mount.recursive) = (false, String::new());
+        }
+        if !std::mem::replace(&mut mount.read_only, true) {
+            self.note("service", service, format!("mounts {} read-only", describe(&mount.source)));
+        }
+        // As a user of the original's record, the clone would take part in its moves and backups.
+        if mount.is_node_local() {
+            mount.disposable = true;
+            mount.set_replicas(VolumeReplicas::Unspecified);
+        }
+    }
+}
