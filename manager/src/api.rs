@@ -19,6 +19,7 @@ mod run_state;
 mod secrets_configs;
 mod server;
 mod services;
+mod stack_clone;
 mod stack_history;
 mod stacks;
 mod tokens;

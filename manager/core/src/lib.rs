@@ -33,6 +33,7 @@ pub mod revision;
 pub mod scheduler;
 pub mod secrets_configs;
 pub mod settings;
+pub mod stack_clone;
 pub mod stack_history;
 pub mod stack_rollout;
 pub mod standalone_container;

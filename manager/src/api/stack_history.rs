@@ -9,7 +9,7 @@ use shoal_core::{deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
+    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
     GetStackResponse, GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
     ListStackRevisionsResponse, NodeState, PlanStackRequest, PlanStackResponse,
     ReleaseReservationsRequest, ReleaseReservationsResponse, RollbackStackRequest,
@@ -96,6 +96,10 @@ impl Stacks for Api {
     ) -> Reply<GetDeployStateResponse> {
         let store = self.store().await?;
         Ok(Response::new(deploy_state(&store, &request.get_ref().stack, self.shared.node)))
+    }
+
+    async fn clone_stack(&self, request: Request<CloneStackRequest>) -> Reply<CloneStackResponse> {
+        self.handle_clone_stack(request.into_inner()).await.map(Response::new)
     }
 
     async fn release_reservations(

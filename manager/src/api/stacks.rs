@@ -200,7 +200,7 @@ fn conflict_status(conflict: Conflict) -> Status {
     ProposeError::Conflict(conflict).into()
 }
 
-fn response(
+pub(super) fn response(
     store: &Store,
     name: &str,
     summary: DeploySummary,

@@ -26,6 +26,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ),
     ("BuildSsh", "id"),
     ("ClientFile", "descriptor device inode path"),
+    ("CloneOrigin", "stack volumes paths nodes"),
     (
         "ContainerLimits",
         "memory_bytes memory_swap_bytes memory_reservation_bytes nano_cpus cpu_shares cpu_quota \

@@ -6,6 +6,7 @@ use std::path::Path;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{Mount, MountType, StackSpec, StackVolume, VolumeOptions, VolumeReplicas};
+use shoal_proto::volume::SINGLE_FILE;
 
 use super::Isolation;
 use crate::volume::{describe, mounts};
@@ -100,7 +101,7 @@ impl Isolation<'_> {
                 chosen => chosen,
             };
             *mount = Mount {
-                create_host_path: mount.create_host_path && !subpath.is_empty(),
+                create_host_path: mount.create_host_path && !["", SINGLE_FILE].contains(&&*subpath),
                 source,
                 subpath,
                 target: mount.target.clone(),

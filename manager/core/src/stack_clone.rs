@@ -1,0 +1,178 @@
+//! Creates a clone of a stack and starts copying its data, in one change set (decision 0095).
+//!
+//! This module only renames the stack and fills its volumes. The overrides that keep the clone apart
+//! from its original are part of every deploy; see [`crate::deploy::isolate_clone`].
+
+mod data;
+mod spec;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use prost::Message;
+use shoal_proto::Feature;
+use shoal_proto::v1::{Author, CloneStackRequest, PayloadKind, RegistryAuth, RunState, StackSpec};
+
+use crate::clock_random::Context;
+use crate::deploy::{CloneNames, DeployError, DeploySummary, deploy_stack};
+use crate::image::registry_auth;
+use crate::lookup::{self, LookupError};
+use crate::name::{NAME_RULE, is_name};
+use crate::orchestrator::run_state::with_state;
+use crate::stack_history::{self, Cause};
+use crate::store::{Changes, Conflict, Service, StackRevision, Store};
+use crate::upgrade::cluster_protocol;
+use crate::volume_operation::OperationError;
+use crate::volume_operation::backup::restore_point::RestorePoint;
+
+/// Error returned when a stack cannot be cloned.
+#[derive(Debug, thiserror::Error)]
+pub enum CloneError {
+    /// An older manager would drop the clone's overrides.
+    #[error("cannot clone stacks until all managers are upgraded; see \"ctl status\"")]
+    OutdatedManagers,
+    /// The clone's name is invalid.
+    #[error("stack {0:?}: {NAME_RULE}")]
+    Name(String),
+    /// The clone's name is taken.
+    #[error("stack {0} already exists; choose another name")]
+    Exists(String),
+    /// The named stack has nothing to copy.
+    #[error("stack {0} has no services")]
+    Empty(String),
+    /// An object of the original (the first name) has the prefix of the clone (the second name).
+    #[error("the original uses the name {0}, which would belong to stack {1}; choose another name")]
+    Prefix(String, String),
+    /// A volume of the clone already has data.
+    #[error(
+        "volume {0} already exists; choose another name for the clone, or remove the volume with \
+         \"ctl volume rm {0}\""
+    )]
+    VolumeExists(String),
+    /// Two volumes of the original would get the same name.
+    #[error("two volumes would both be copied to {0}; give one another key in the compose file")]
+    SameVolume(String),
+    /// The original does not exist.
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    /// The clone cannot be deployed.
+    #[error(transparent)]
+    Deploy(#[from] DeployError),
+    /// The data cannot be copied at present.
+    #[error(transparent)]
+    Operation(#[from] OperationError),
+    /// The clone's objects conflict with existing objects.
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+}
+
+/// The result of [`create`].
+#[derive(Debug)]
+pub struct CloneSummary {
+    /// The new services. The notes list the differences from the original.
+    pub deployed: DeploySummary,
+    /// Names of the original's secrets whose values the clone has.
+    pub shared_secrets: BTreeSet<String>,
+    /// IDs of the operations that fill the clone's volumes.
+    pub operations: BTreeSet<String>,
+}
+
+/// The stack that is copied.
+struct Original<'a> {
+    /// The cluster state that has the stack: the present state, or that of the backup.
+    store: &'a Store,
+    revision: &'a StackRevision,
+    backup: Option<&'a RestorePoint>,
+}
+
+impl Original<'_> {
+    fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let specs = self.revision.snapshot.services.iter().flat_map(|one| &one.spec);
+        specs.filter_map(|spec| self.store.service_by_name(&spec.name))
+    }
+}
+
+/// Checks that a clone named `name` can be created, which is cheaper than reading a backup.
+///
+/// # Errors
+/// Fails if the name is invalid or taken, or if a manager is outdated.
+pub fn check_name(store: &Store, name: &str) -> Result<(), CloneError> {
+    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+        return Err(CloneError::OutdatedManagers);
+    }
+    if !is_name(name) {
+        return Err(CloneError::Name(name.to_owned()));
+    }
+    store.stack_by_name(name).map_or(Ok(()), |_| Err(CloneError::Exists(name.to_owned())))
+}
+
+/// Records the changes that clone a stack from `backup`, or else from its live data.
+///
+/// # Errors
+/// See [`CloneError`].
+pub fn create(
+    store: &Store,
+    request: &CloneStackRequest,
+    backup: Option<&RestorePoint>,
+    author: Option<&Author>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<CloneSummary, CloneError> {
+    check_name(store, &request.name)?;
+    let running;
+    let original = match backup {
+        Some(point) => Original { store: &point.store, revision: &point.revision, backup },
+        None => {
+            let name = &lookup::stack(store, &request.stack)?.spec.name;
+            running = stack_history::as_running(store, name).ok_or_else(|| CloneError::Empty(name.clone()))?;
+            Original { store, revision: &running, backup }
+        }
+    };
+    let names = CloneNames { original: &original.revision.snapshot.name, clone: &request.name };
+    let mut deployed = deploy_stack(store, spec::renamed(&original, names)?, false, context, changes)?;
+    for old in original.services() {
+        deployed.warnings.extend(finish_service(&original, old, request, names, context, changes));
+    }
+    let next = stack_history::applied(store, changes)?;
+    let stack = lookup::stack(&next, names.clone)?;
+    let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
+    let (origin, source) = (format!("cloned from {}", names.original), spec::source(&original, names));
+    let cause = Cause { origin: &origin, author, source: source.as_ref(), after_failure: false };
+    stack_history::record(store, names.clone, cause, context, changes)?;
+    let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
+    Ok(CloneSummary { deployed, shared_secrets, operations })
+}
+
+/// Sets what the spec of the copy of `old` does not cover. Returns a warning if no override can
+/// confine the service.
+fn finish_service(
+    original: &Original<'_>,
+    old: &Service,
+    request: &CloneStackRequest,
+    names: CloneNames<'_>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Option<String> {
+    let (name, store) = (names.own(&old.spec.name), original.store);
+    let login = old.registry_auth.and_then(|id| RegistryAuth::decode(&*store.payload(id)?.data).ok());
+    registry_auth::set_for_service(store, &name, login.as_ref(), context, changes);
+    let new = changes.service_mut(&name)?;
+    // Otherwise, nodes would move the original's tags to the images that the clone runs.
+    new.untrusted_tag = true;
+    new.image_limits.clone_from(&old.image_limits);
+    if !request.start {
+        *new = with_state(store, new, RunState::Stopped, context);
+    }
+    let container = new.spec.task().container();
+    (container.privileged || !container.devices.is_empty()).then(|| {
+        format!("service {name} is privileged or has host devices, so it can still affect the original")
+    })
+}
+
+fn shared_secrets(original: &StackSpec, clone: &StackSpec) -> BTreeSet<String> {
+    let kept = original.payloads.iter().filter(|old| clone.payloads.iter().any(|new| new.key == old.key));
+    let secrets = kept.flat_map(|one| &one.spec).filter(|spec| spec.kind() == PayloadKind::Secret);
+    secrets.map(|spec| spec.name.clone()).collect()
+}

@@ -1,0 +1,158 @@
+//! Creates the records of a clone's volumes, and starts the operations that fill them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::{BackupJob, Mount, MountType, VolumeState};
+use shoal_proto::volume::SINGLE_FILE;
+
+use super::{CloneError, Original};
+use crate::clock_random::Context;
+use crate::deploy::CloneNames;
+use crate::lookup;
+use crate::store::{Changes, Object, Service, Store, Volume};
+use crate::volume::describe;
+use crate::volume::mounts::{self, FIRST_SLOT};
+use crate::volume_operation::restore::{self, Fill};
+use crate::volume_operation::start_copy;
+
+/// A record of the original, and the record of its copy.
+type Pair = (Arc<Volume>, Volume);
+
+impl Original<'_> {
+    /// Returns the records of a mount: one, or one for each slot or node.
+    pub(super) fn records(&self, service: &Service, mount: &Mount) -> Vec<&Arc<Volume>> {
+        let name = mounts::source(service, mount, FIRST_SLOT).filter(|_| mount.is_node_local());
+        let Some(name) = name else { return Vec::new() };
+        let used = self.store.service_volumes(&service.spec.name).filter(|record| {
+            (record.name == name || record.source == mount.source) && record.services().any(|user| user == service.spec.name)
+        });
+        // A service that has not run yet, such as a cron job, is not a user.
+        let unused = match self.store.host(&mount.node_id) {
+            Some(node) => self.store.volume_on(&name, node.id),
+            None => self.store.volume_by_name(&name),
+        };
+        let mut all: Vec<_> = used.collect();
+        all.extend(unused.filter(|_| all.is_empty()));
+        all.retain(|record| !record.storage.backup_only);
+        all
+    }
+
+    fn job(&self, record: &Volume) -> Option<&BackupJob> {
+        self.backup?.volumes.iter().find(|one| one.volume.id == record.id).map(|one| &one.job)
+    }
+
+    /// Returns whether there is anything to copy for `record`.
+    pub(super) fn has_data(&self, record: &Volume) -> bool {
+        match self.backup {
+            Some(_) => self.job(record).is_some(),
+            // The data of an import, or of another clone, may still be on its way.
+            None => !record.is_unwritten() || record.operation.is_some(),
+        }
+    }
+}
+
+/// Starts filling the volumes of the clone, which `store` includes. Returns the operations' IDs.
+pub(super) fn fill(
+    store: &Store,
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+    warnings: &mut Vec<String>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<BTreeSet<String>, CloneError> {
+    let pairs = pairs(store, original, names, warnings, context)?;
+    let filled: BTreeSet<String> = pairs.iter().map(|(_, new)| new.name.clone()).collect();
+    let declared = lookup::stack(store, names.clone)?.spec.volumes.iter().filter(|one| !one.external);
+    for name in filled.iter().chain(declared.map(|one| &one.name)).collect::<BTreeSet<_>>() {
+        let is_used = |old: &Arc<Volume>| {
+            !old.is_unwritten() && old.state != VolumeState::Removed || old.running_operation().is_some()
+        };
+        if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used) {
+            return Err(CloneError::VolumeExists(name.clone()));
+        }
+        // An earlier clone of this name has left a record without data.
+        store.volumes_named(name).for_each(|old| changes.delete(&Object::Volume(Arc::clone(old))));
+    }
+    if let Some(stack) = changes.stack_mut() {
+        Arc::make_mut(&mut stack.spec).clone_origin.get_or_insert_default().volumes.extend(filled);
+    }
+    let (mut fills, mut by_node) = (Vec::new(), BTreeMap::<Option<NodeId>, Vec<Pair>>::new());
+    for (old, volume) in pairs {
+        let Some(mut job) = original.job(&old).cloned() else {
+            by_node.entry(old.node).or_default().push((old, volume));
+            continue;
+        };
+        for command in job.policy.iter_mut().flat_map(|one| one.load.iter_mut().chain(&mut one.dump)) {
+            command.service = names.own(&command.service);
+        }
+        fills.push(Fill { node: volume.node, volume, job });
+    }
+    for pairs in by_node.values() {
+        start_copy(store, pairs, context, changes)?;
+    }
+    if !fills.is_empty() {
+        restore::fill(store, fills, context, changes)?;
+    }
+    let started = changes.objects_mut().filter_map(|object| match object {
+        Object::Volume(volume) => Some(volume.running_operation()?.id.clone()),
+        _ => None,
+    });
+    Ok(started.collect())
+}
+
+/// Matches the mounts of both stacks by service and target. Warns of the data that is not copied.
+fn pairs(
+    store: &Store,
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+    warnings: &mut Vec<String>,
+    context: &mut Context<'_>,
+) -> Result<Vec<Pair>, CloneError> {
+    let (mut pairs, mut empty) = (BTreeMap::<String, Pair>::new(), BTreeMap::new());
+    for old in original.services() {
+        let new = lookup::service(store, &names.own(&old.spec.name))?;
+        if original.store.service_tasks(old.id).any(|task| !task.status.anonymous_volumes.is_empty()) {
+            warnings.push(format!("the anonymous volumes of {} are not copied; give them names to copy them", old.spec.name));
+        }
+        for to in mounts::of_service(new).filter(|one| one.r#type() == MountType::Volume && one.is_node_local()) {
+            let Some(from) = mounts::of_service(old).find(|one| one.target == to.target) else { continue };
+            // A path inside another project path is copied with it.
+            if from.r#type() == MountType::Bind && !["", SINGLE_FILE].contains(&&*to.subpath) {
+                continue;
+            }
+            empty.insert(&to.source, &from.source);
+            for record in original.records(old, from).into_iter().filter(|one| original.has_data(one)) {
+                let Some(copy) = record_of_copy(store, record, (new, to), context) else { continue };
+                let (source, copy) = pairs.entry(copy.unique_name()).or_insert((Arc::clone(record), copy));
+                if source.id != record.id {
+                    return Err(CloneError::SameVolume(copy.name.clone()));
+                }
+                copy.add_user(&new.spec.name, record.slot, &to.target);
+            }
+        }
+    }
+    empty.retain(|name, _| pairs.values().all(|(_, copy)| copy.source != **name));
+    let holder = if original.backup.is_some() { "backup" } else { "cluster" };
+    warnings.extend(empty.iter().map(|(to, from)| {
+        format!("volume {to} starts empty, because the {holder} has no data of {}", describe(from))
+    }));
+    Ok(pairs.into_values().collect())
+}
+
+/// Returns the record that the scheduler looks for when the clone's `service` needs `mount`.
+fn record_of_copy(store: &Store, old: &Volume, (service, mount): (&Service, &Mount), context: &mut Context<'_>) -> Option<Volume> {
+    let slot = old.slot.unwrap_or(FIRST_SLOT);
+    let mut name = mounts::source(service, mount, slot)?;
+    if slot != FIRST_SLOT && !mounts::has_slot_template(service, mount) {
+        name = format!("{name}.slot{slot}");
+    }
+    let mut new = Volume::new(&name, context);
+    (new.source, new.slot, new.replicas) = (mount.source.clone(), old.slot, old.replicas);
+    if old.per_node {
+        let node = store.node(old.node?)?;
+        (new.per_node, new.node, new.node_name) = (true, Some(node.id), node.spec.name.clone());
+    }
+    Some(new)
+}
