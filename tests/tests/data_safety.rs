@@ -2,6 +2,7 @@
 
 pub(crate) mod backups;
 mod bind_mounts;
+mod clones;
 mod lifecycle;
 pub(crate) mod moves;
 mod node_loss;

@@ -1,6 +1,7 @@
 //! Defines the `ctl stack` subcommands and implements `ls` and `rm`.
 
 mod build;
+mod clone;
 mod config;
 mod deploy;
 mod export;
@@ -59,6 +60,8 @@ pub(crate) enum Command {
     Start(service::run_state::Stacks),
     /// Stop one or more stacks and start them again. They are unavailable in between
     Restart(service::run_state::Stacks),
+    /// Make an isolated copy of a stack and its data, from live data or from a backup
+    Clone(clone::CloneArgs),
     /// Write a stack's stored project to a directory
     Export(export::Export),
     /// Let other stacks take host names and ports that a stack no longer uses
@@ -151,6 +154,7 @@ pub(super) async fn run(
         Command::Stop(args) => args.set(client, RunState::Stopped).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => args.set(client, RunState::Restarting).await,
+        Command::Clone(args) => args.run(client).await,
         Command::Export(args) => args.run(client).await,
         Command::Release { stack, names } => {
             let request = ReleaseReservationsRequest { stack, names: names.clone() };
@@ -202,7 +206,7 @@ async fn ls(client: &mut Client, ids: &ListArgs) -> anyhow::Result<ExitCode> {
     let rows: Vec<Row> = stacks.iter().map(row).collect();
     let mut shown = TABLE.shown.to_vec();
     let is_used = |name: &&str| rows.iter().any(|row| !row.cell(name).is_empty());
-    shown.extend(["Drift", "Reserved"].into_iter().filter(is_used));
+    shown.extend(["CloneOf", "Drift", "Reserved"].into_iter().filter(is_used));
     ids.print_fitted(Table { shown: &shown, ..TABLE }, &[], &rows, &stacks)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -214,6 +218,7 @@ const TABLE: Table<'_> = Table {
         ("Tasks", "TASKS"),
         ("Revision", "REVISION"),
         ("State", "STATE"),
+        ("CloneOf", "CLONE OF"),
         ("Drift", "DRIFT"),
         ("Reserved", "RESERVED"),
     ],
@@ -222,7 +227,8 @@ const TABLE: Table<'_> = Table {
 
 fn row(summary: &StackSummary) -> Row {
     let stack = summary.stack.clone().unwrap_or_default();
-    let name = stack.spec.unwrap_or_default().name;
+    let spec = stack.spec.unwrap_or_default();
+    let name = spec.name;
     let tasks = summary.tasks.unwrap_or_default();
     let drift: Vec<&str> = summary.drift.iter().map(|one| one.description.as_str()).collect();
     let fields = object! {
@@ -231,6 +237,7 @@ fn row(summary: &StackSummary) -> Row {
         "Tasks": format!("{}/{}", tasks.running, tasks.desired),
         "Revision": stack.revision.to_string(),
         "State": state(summary),
+        "CloneOf": spec.clone_origin.unwrap_or_default().stack,
         "Drift": drift.join("; "),
         "Reserved": stack.reserved.unwrap_or_default().names().join(", "),
     };

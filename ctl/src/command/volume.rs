@@ -4,7 +4,7 @@ mod archive;
 mod backup;
 mod cluster_ls;
 pub(crate) mod locate;
-mod operation;
+pub(super) mod operation;
 pub(super) mod records;
 mod recover;
 pub(super) mod relocate;

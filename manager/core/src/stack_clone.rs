@@ -126,19 +126,22 @@ pub fn create(
         Some(point) => Original { store: &point.store, revision: &point.revision, backup },
         None => {
             let name = &lookup::stack(store, &request.stack)?.spec.name;
-            running = stack_history::as_running(store, name).ok_or_else(|| CloneError::Empty(name.clone()))?;
+            running = stack_history::as_running(store, name)
+                .ok_or_else(|| CloneError::Empty(name.clone()))?;
             Original { store, revision: &running, backup }
         }
     };
     let names = CloneNames { original: &original.revision.snapshot.name, clone: &request.name };
-    let mut deployed = deploy_stack(store, spec::renamed(&original, names)?, false, context, changes)?;
+    let mut deployed =
+        deploy_stack(store, spec::renamed(&original, names)?, false, context, changes)?;
     for old in original.services() {
         deployed.warnings.extend(finish_service(&original, old, request, names, context, changes));
     }
     let next = stack_history::applied(store, changes)?;
     let stack = lookup::stack(&next, names.clone)?;
     let operations = data::fill(&next, &original, names, &mut deployed.warnings, context, changes)?;
-    let (origin, source) = (format!("cloned from {}", names.original), spec::source(&original, names));
+    let (origin, source) =
+        (format!("cloned from {}", names.original), spec::source(&original, names));
     let cause = Cause { origin: &origin, author, source: source.as_ref(), after_failure: false };
     stack_history::record(store, names.clone, cause, context, changes)?;
     let shared_secrets = shared_secrets(&original.revision.snapshot, &stack.spec);
@@ -156,7 +159,8 @@ fn finish_service(
     changes: &mut Changes,
 ) -> Option<String> {
     let (name, store) = (names.own(&old.spec.name), original.store);
-    let login = old.registry_auth.and_then(|id| RegistryAuth::decode(&*store.payload(id)?.data).ok());
+    let login =
+        old.registry_auth.and_then(|id| RegistryAuth::decode(&*store.payload(id)?.data).ok());
     registry_auth::set_for_service(store, &name, login.as_ref(), context, changes);
     let new = changes.service_mut(&name)?;
     // Otherwise, nodes would move the original's tags to the images that the clone runs.
@@ -167,12 +171,15 @@ fn finish_service(
     }
     let container = new.spec.task().container();
     (container.privileged || !container.devices.is_empty()).then(|| {
-        format!("service {name} is privileged or has host devices, so it can still affect the original")
+        format!(
+            "service {name} is privileged or has host devices, so it can still affect the original"
+        )
     })
 }
 
 fn shared_secrets(original: &StackSpec, clone: &StackSpec) -> BTreeSet<String> {
-    let kept = original.payloads.iter().filter(|old| clone.payloads.iter().any(|new| new.key == old.key));
+    let kept =
+        original.payloads.iter().filter(|old| clone.payloads.iter().any(|new| new.key == old.key));
     let secrets = kept.flat_map(|one| &one.spec).filter(|spec| spec.kind() == PayloadKind::Secret);
     secrets.map(|spec| spec.name.clone()).collect()
 }

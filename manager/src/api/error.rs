@@ -90,7 +90,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::AgentPort { .. }
         | DeployError::HiddenFiles { .. }
         | DeployError::SharedVolume { .. }
-| DeployError::CloneOverride { .. }
+        | DeployError::CloneOverride { .. }
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }
         | DeployError::ReplicasDecided { .. }

@@ -10,7 +10,10 @@ use super::{Api, stacks};
 use crate::raft::ProposeError;
 
 impl Api {
-    pub(super) async fn handle_clone_stack(&self, request: CloneStackRequest) -> Result<CloneStackResponse, Status> {
+    pub(super) async fn handle_clone_stack(
+        &self,
+        request: CloneStackRequest,
+    ) -> Result<CloneStackResponse, Status> {
         let mut point = None;
         if request.from_backup || request.at.is_some() || !request.backup_id.is_empty() {
             stack_clone::check_name(&self.store().await?, &request.name).map_err(to_status)?;
@@ -20,7 +23,8 @@ impl Api {
         }
         let point = point.as_ref();
         let created = self.change(|store, context, changes| {
-            stack_clone::create(store, &request, point, self.author(), context, changes).map_err(to_status)
+            stack_clone::create(store, &request, point, self.author(), context, changes)
+                .map_err(to_status)
         });
         let (mut summary, store) = created.await?;
         summary.deployed.warnings.extend(point.iter().flat_map(|point| point.warnings.clone()));
@@ -41,7 +45,9 @@ fn to_status(error: CloneError) -> Status {
     match error {
         CloneError::Name(_) | CloneError::Prefix(..) => Status::invalid_argument(message),
         CloneError::Exists(_) | CloneError::VolumeExists(_) => Status::already_exists(message),
-        CloneError::OutdatedManagers | CloneError::Empty(_) | CloneError::SameVolume(_) => Status::failed_precondition(message),
+        CloneError::OutdatedManagers | CloneError::Empty(_) | CloneError::SameVolume(_) => {
+            Status::failed_precondition(message)
+        }
         CloneError::Lookup(error) => not_found(error),
         CloneError::Deploy(error) => deploy_status(error),
         CloneError::Operation(error) => operation_status(error),

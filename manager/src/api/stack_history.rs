@@ -9,11 +9,11 @@ use shoal_core::{deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest, GetDeployStateResponse, GetStackRequest,
-    GetStackResponse, GetStackRevisionRequest, GetStackRevisionResponse, ListStackRevisionsRequest,
-    ListStackRevisionsResponse, NodeState, PlanStackRequest, PlanStackResponse,
-    ReleaseReservationsRequest, ReleaseReservationsResponse, RollbackStackRequest,
-    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
+    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRevisionRequest,
+    GetStackRevisionResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
+    PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest, ReleaseReservationsResponse,
+    RollbackStackRequest, RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
 use tonic::{Request, Response, Status};
 

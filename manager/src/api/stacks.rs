@@ -147,9 +147,9 @@ fn decide_deploy(
         |error: DeployError| with_source_path(error.source_path(spec), deploy_status(error));
     check_available(store, request.rollout.is_some(), "setting rollout options")?;
     let mut merged = spec.clone();
-merged.clone_origin = None;
-// Rotated secrets are found by name, and a clone has its own names.
-let overrides = deploy::isolate_clone(store, &mut merged);
+    merged.clone_origin = None;
+    // Rotated secrets are found by name, and a clone has its own names.
+    let overrides = deploy::isolate_clone(store, &mut merged);
     let notes =
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =

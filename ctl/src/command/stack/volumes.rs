@@ -88,7 +88,8 @@ impl StackVolumes {
     fn owns(&self, volume: &Volume) -> bool {
         // A volume that was filled from a project path or by a clone has no label until a task mounts it.
         let is_seeded = volume.name.starts_with(&format!("{}_project-", self.stack))
-            && self.names.contains(&volume.name) || self.copied.contains(&volume.name);
+            && self.names.contains(&volume.name)
+            || self.copied.contains(&volume.name);
         self.matches_name(&volume.name)
             && volume.labels.get(STACK_LABEL).map_or(is_seeded, |owner| *owner == self.stack)
     }

@@ -26,7 +26,7 @@ pub fn covers(store: &Store, alert: &Alert, now: SystemTime) -> bool {
     applies(store, &alert.subject.stack, &alert.subject.name, alert.condition, now)
 }
 
-pub(super) fn applies(
+pub(crate) fn applies(
     store: &Store,
     stack: &str,
     subject: &str,

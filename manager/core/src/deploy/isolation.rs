@@ -35,7 +35,8 @@ impl CloneNames<'_> {
 
     /// Returns the clone's name for an object that is named after either stack.
     pub(crate) fn counterpart(self, name: &str) -> Option<String> {
-        let stack = [self.clone, self.original].into_iter().find(|one| has_stack_prefix(name, one))?;
+        let stack =
+            [self.clone, self.original].into_iter().find(|one| has_stack_prefix(name, one))?;
         Some(format!("{}{}", self.clone, &name[stack.len()..]))
     }
 }
@@ -66,8 +67,10 @@ pub(super) fn check_service(store: &Store, service: &Service) -> Result<(), Depl
     let stack = service.stack.and_then(|id| store.stack(id));
     let Some(stack) = stack.filter(|one| one.spec.clone_origin.is_some()) else { return Ok(()) };
     let declared = StackService { spec: Some((*service.spec).clone()), ..Default::default() };
-    let mut overrides = isolate_clone(store, &mut StackSpec { services: vec![declared], ..(*stack.spec).clone() });
-    let mut networks = service.spec.task().networks.iter().map(|one| store.network(one.network_id.parse().ok()?));
+    let mut overrides =
+        isolate_clone(store, &mut StackSpec { services: vec![declared], ..(*stack.spec).clone() });
+    let mut networks =
+        service.spec.task().networks.iter().map(|one| store.network(one.network_id.parse().ok()?));
     if networks.any(|network| network.is_none_or(|network| network.stack != service.stack)) {
         overrides.push(format!("service {}: joins only the clone's networks", service.spec.name));
     }
@@ -98,7 +101,8 @@ impl Isolation<'_> {
             if std::mem::take(&mut declared.external) {
                 let name = format!("{}_external-{}", self.names.clone, old.name);
                 self.note("network", &name, format!("replaces the external network {}", old.name));
-                let internal = self.store.network_by_name(&old.name).is_some_and(|one| one.spec.internal);
+                let internal =
+                    self.store.network_by_name(&old.name).is_some_and(|one| one.spec.internal);
                 *old = NetworkSpec { name, internal, ..NetworkSpec::default() };
                 continue;
             }
@@ -109,15 +113,27 @@ impl Isolation<'_> {
             if !old.subnet.is_empty() || !old.subnet6.is_empty() || old.lan.is_some() {
                 self.note("network", &name, "is an overlay network without a fixed subnet");
             }
-            let NetworkSpec { labels, mtu, internal, attachable, enable_ipv6, encrypted, .. } = std::mem::take(old);
-            *old = NetworkSpec { name, labels, mtu, internal, attachable, enable_ipv6, encrypted, ..NetworkSpec::default() };
+            let NetworkSpec { labels, mtu, internal, attachable, enable_ipv6, encrypted, .. } =
+                std::mem::take(old);
+            *old = NetworkSpec {
+                name,
+                labels,
+                mtu,
+                internal,
+                attachable,
+                enable_ipv6,
+                encrypted,
+                ..NetworkSpec::default()
+            };
         }
     }
 
     /// Returns the key of the clone's default network, and declares it if necessary.
     fn default_network(&self, networks: &mut Vec<StackNetwork>) -> String {
         let name = self.names.own("default");
-        if let Some(found) = networks.iter().find(|one| one.spec.iter().any(|spec| spec.name == name)) {
+        if let Some(found) =
+            networks.iter().find(|one| one.spec.iter().any(|spec| spec.name == name))
+        {
             return found.key.clone();
         }
         let spec = Some(NetworkSpec { name: name.clone(), ..NetworkSpec::default() });
@@ -128,9 +144,15 @@ impl Isolation<'_> {
     /// Renames the stack's secrets and configs, and drops those that only backups and routes used.
     fn payloads(&self, stack: &mut StackSpec) {
         let services = stack.services.iter_mut().flat_map(|one| &mut one.spec);
-        let used: BTreeSet<_> = services.flat_map(references_mut).map(|one| (one.kind, one.payload_id.clone())).collect();
-        stack.payloads.retain(|one| one.spec.iter().any(|spec| used.contains(&(spec.kind, one.key.clone()))));
-        let own = stack.payloads.iter_mut().filter(|one| !one.external).flat_map(|one| &mut one.spec);
+        let used: BTreeSet<_> = services
+            .flat_map(references_mut)
+            .map(|one| (one.kind, one.payload_id.clone()))
+            .collect();
+        stack
+            .payloads
+            .retain(|one| one.spec.iter().any(|spec| used.contains(&(spec.kind, one.key.clone()))));
+        let own =
+            stack.payloads.iter_mut().filter(|one| !one.external).flat_map(|one| &mut one.spec);
         for spec in own.filter(|spec| spec.kind() != PayloadKind::Files) {
             spec.name = self.names.own(&spec.name);
         }

@@ -25,7 +25,9 @@ fn written(service: &ServiceSpec) -> BTreeSet<String> {
         if is_data && !backing.as_ref().is_some_and(volume::Source::is_read_only) {
             let path = backing.filter(|one| one.kind == Kind::Bind).map(|one| one.device);
             let name = mount.source.replace("{{.Service.Name}}", &service.name);
-            all.extend(path.into_iter().chain([name]).map(|one| one.trim_end_matches('/').to_owned()));
+            all.extend(
+                path.into_iter().chain([name]).map(|one| one.trim_end_matches('/').to_owned()),
+            );
         }
     }
     all.retain(|name| !name.is_empty() && !UNIQUE_FIELDS.iter().any(|field| name.contains(field)));
@@ -48,7 +50,8 @@ pub(super) fn check<'a>(
     services: impl Iterator<Item = &'a ServiceSpec>,
 ) -> Result<Vec<String>, DeployError> {
     let names = services.flat_map(written).filter(|name| !is_external(stack, name));
-    let mut writers: BTreeMap<String, Vec<&Service>> = names.map(|name| (name, Vec::new())).collect();
+    let mut writers: BTreeMap<String, Vec<&Service>> =
+        names.map(|name| (name, Vec::new())).collect();
     if writers.is_empty() {
         return Ok(Vec::new());
     }
@@ -60,8 +63,9 @@ pub(super) fn check<'a>(
     let stack_of = |service: &Service| Some(&store.stack(service.stack?)?.spec);
     let mut warnings = Vec::new();
     for (name, all) in writers {
-        let (own, others): (Vec<&Service>, Vec<&Service>) =
-            all.into_iter().partition(|one| stack_of(one).is_some_and(|spec| spec.name == stack.name));
+        let (own, others): (Vec<&Service>, Vec<&Service>) = all
+            .into_iter()
+            .partition(|one| stack_of(one).is_some_and(|spec| spec.name == stack.name));
         // The stack whose volume others have declared external may be removed and deployed again.
         let is_owner = (!own.is_empty() || has_stack_prefix(&name, &stack.name))
             && others.iter().all(|one| stack_of(one).is_none_or(|spec| is_external(spec, &name)));

@@ -67,7 +67,8 @@ pub fn deploy_stack(
         return Err(DeployError::Removing { name: spec.name });
     }
     volume::check(store, old.map(|old| &**old), &spec)?;
-    let shared = super::sharing::check(store, &spec, spec.services.iter().flat_map(|one| &one.spec))?;
+    let shared =
+        super::sharing::check(store, &spec, spec.services.iter().flat_map(|one| &one.spec))?;
     let stack = old.map_or_else(|| StackId::from_random(context.bits()), |old| old.id);
     let to_remove = |service: &Service| {
         !declares(&spec, service)
@@ -86,7 +87,7 @@ pub fn deploy_stack(
     let mut deployed = pass.services(&networks, &payloads)?;
     deployed.stack = Some(stack);
     deployed.warnings.extend(shared.into_iter().chain(warnings));
-deployed.notes.extend(overrides);
+    deployed.notes.extend(overrides);
     let mut spec = spec;
     for declared in spec.payloads.iter().filter(|declared| declared.own_secret().is_some()) {
         if let Some((id, name)) = payloads.get(&(PayloadKind::Secret, declared.key.clone())) {

@@ -50,10 +50,15 @@ pub fn check_writers(
     for service in services {
         // The deploy of a whole stack has made these checks.
         if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit())
-            && let Some(stack) = pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?))
+            && let Some(stack) =
+                pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?))
         {
             super::isolation::check_service(store, &service)?;
-            check.warnings.extend(super::sharing::check(store, &stack.spec, [&*service.spec].into_iter())?);
+            check.warnings.extend(super::sharing::check(
+                store,
+                &stack.spec,
+                [&*service.spec].into_iter(),
+            )?);
         }
         for mount in mounts::of_service(&service).filter(|mount| mount.is_node_local()) {
             let Some(name) = mounts::source(&service, mount, FIRST_SLOT) else { continue };

@@ -26,7 +26,8 @@ impl Original<'_> {
         let name = mounts::source(service, mount, FIRST_SLOT).filter(|_| mount.is_node_local());
         let Some(name) = name else { return Vec::new() };
         let used = self.store.service_volumes(&service.spec.name).filter(|record| {
-            (record.name == name || record.source == mount.source) && record.services().any(|user| user == service.spec.name)
+            (record.name == name || record.source == mount.source)
+                && record.services().any(|user| user == service.spec.name)
         });
         // A service that has not run yet, such as a cron job, is not a user.
         let unused = match self.store.host(&mount.node_id) {
@@ -64,12 +65,15 @@ pub(super) fn fill(
 ) -> Result<BTreeSet<String>, CloneError> {
     let pairs = pairs(store, original, names, warnings, context)?;
     let filled: BTreeSet<String> = pairs.iter().map(|(_, new)| new.name.clone()).collect();
-    let declared = lookup::stack(store, names.clone)?.spec.volumes.iter().filter(|one| !one.external);
+    let declared =
+        lookup::stack(store, names.clone)?.spec.volumes.iter().filter(|one| !one.external);
     for name in filled.iter().chain(declared.map(|one| &one.name)).collect::<BTreeSet<_>>() {
         let is_used = |old: &Arc<Volume>| {
-            !old.is_unwritten() && old.state != VolumeState::Removed || old.running_operation().is_some()
+            !old.is_unwritten() && old.state != VolumeState::Removed
+                || old.running_operation().is_some()
         };
-        if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used) {
+        if store.copies(name).any(|(_, copy)| !copy.stale) || store.volumes_named(name).any(is_used)
+        {
             return Err(CloneError::VolumeExists(name.clone()));
         }
         // An earlier clone of this name has left a record without data.
@@ -84,7 +88,9 @@ pub(super) fn fill(
             by_node.entry(old.node).or_default().push((old, volume));
             continue;
         };
-        for command in job.policy.iter_mut().flat_map(|one| one.load.iter_mut().chain(&mut one.dump)) {
+        for command in
+            job.policy.iter_mut().flat_map(|one| one.load.iter_mut().chain(&mut one.dump))
+        {
             command.service = names.own(&command.service);
         }
         fills.push(Fill { node: volume.node, volume, job });
@@ -113,19 +119,35 @@ fn pairs(
     let (mut pairs, mut empty) = (BTreeMap::<String, Pair>::new(), BTreeMap::new());
     for old in original.services() {
         let new = lookup::service(store, &names.own(&old.spec.name))?;
-        if original.store.service_tasks(old.id).any(|task| !task.status.anonymous_volumes.is_empty()) {
-            warnings.push(format!("the anonymous volumes of {} are not copied; give them names to copy them", old.spec.name));
+        if original
+            .store
+            .service_tasks(old.id)
+            .any(|task| !task.status.anonymous_volumes.is_empty())
+        {
+            warnings.push(format!(
+                "the anonymous volumes of {} are not copied; give them names to copy them",
+                old.spec.name
+            ));
         }
-        for to in mounts::of_service(new).filter(|one| one.r#type() == MountType::Volume && one.is_node_local()) {
-            let Some(from) = mounts::of_service(old).find(|one| one.target == to.target) else { continue };
+        for to in mounts::of_service(new)
+            .filter(|one| one.r#type() == MountType::Volume && one.is_node_local())
+        {
+            let Some(from) = mounts::of_service(old).find(|one| one.target == to.target) else {
+                continue;
+            };
             // A path inside another project path is copied with it.
             if from.r#type() == MountType::Bind && !["", SINGLE_FILE].contains(&&*to.subpath) {
                 continue;
             }
             empty.insert(&to.source, &from.source);
-            for record in original.records(old, from).into_iter().filter(|one| original.has_data(one)) {
-                let Some(copy) = record_of_copy(store, record, (new, to), context) else { continue };
-                let (source, copy) = pairs.entry(copy.unique_name()).or_insert((Arc::clone(record), copy));
+            for record in
+                original.records(old, from).into_iter().filter(|one| original.has_data(one))
+            {
+                let Some(copy) = record_of_copy(store, record, (new, to), context) else {
+                    continue;
+                };
+                let (source, copy) =
+                    pairs.entry(copy.unique_name()).or_insert((Arc::clone(record), copy));
                 if source.id != record.id {
                     return Err(CloneError::SameVolume(copy.name.clone()));
                 }
@@ -142,7 +164,12 @@ fn pairs(
 }
 
 /// Returns the record that the scheduler looks for when the clone's `service` needs `mount`.
-fn record_of_copy(store: &Store, old: &Volume, (service, mount): (&Service, &Mount), context: &mut Context<'_>) -> Option<Volume> {
+fn record_of_copy(
+    store: &Store,
+    old: &Volume,
+    (service, mount): (&Service, &Mount),
+    context: &mut Context<'_>,
+) -> Option<Volume> {
     let slot = old.slot.unwrap_or(FIRST_SLOT);
     let mut name = mounts::source(service, mount, slot)?;
     if slot != FIRST_SLOT && !mounts::has_slot_template(service, mount) {

@@ -18,7 +18,10 @@ use crate::volume::mounts;
 const MAX_SLUG_LEN: usize = 40;
 
 /// Returns the spec to deploy. The deploy renames everything but the services.
-pub(super) fn renamed(original: &Original<'_>, names: CloneNames<'_>) -> Result<StackSpec, CloneError> {
+pub(super) fn renamed(
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+) -> Result<StackSpec, CloneError> {
     let mut spec = original.revision.snapshot.clone();
     check_prefix(&spec, names.clone)?;
     names.clone.clone_into(&mut spec.name);
@@ -29,14 +32,23 @@ pub(super) fn renamed(original: &Original<'_>, names: CloneNames<'_>) -> Result<
     let inherited = spec.clone_origin.take().unwrap_or_default().paths;
     paths.extend(inherited.into_iter().map(|(path, copy)| (path, names.own(&copy))));
     let (stack, nodes) = (names.original.to_owned(), pinned_nodes(original, names, &paths));
-    Ok(StackSpec { clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes }), ..spec })
+    Ok(StackSpec {
+        clone_origin: Some(CloneOrigin { stack, volumes: Vec::new(), paths, nodes }),
+        ..spec
+    })
 }
 
 /// Checks that nothing that the original uses would be mistaken for the clone's own.
 fn check_prefix(spec: &StackSpec, clone: &str) -> Result<(), CloneError> {
     let services = spec.services.iter().flat_map(|one| &one.spec);
-    let sources = services.clone().flat_map(|one| mounts::of_task(one.task())).map(|mount| &mount.source);
-    let networks = spec.networks.iter().filter(|one| !one.external).flat_map(|one| &one.spec).map(|one| &one.name);
+    let sources =
+        services.clone().flat_map(|one| mounts::of_task(one.task())).map(|mount| &mount.source);
+    let networks = spec
+        .networks
+        .iter()
+        .filter(|one| !one.external)
+        .flat_map(|one| &one.spec)
+        .map(|one| &one.name);
     let mut all = services.map(|one| &one.name).chain(sources).chain(networks);
     match all.find(|name| has_stack_prefix(name, clone)) {
         Some(name) => Err(CloneError::Prefix(name.clone(), clone.to_owned())),
@@ -52,10 +64,13 @@ fn project_paths(original: &Original<'_>, names: CloneNames<'_>) -> BTreeMap<Str
             let mut delivered = original.revision.source.iter().flat_map(|source| &source.mounts);
             let delivered = delivered.find(|one| one.host_path == mount.source);
             let is_project = delivered.is_some() || !mount.node_id.is_empty();
-            let is_file = delivered.map_or_else(|| looks_like_file(&mount.source), |one| one.is_file);
+            let is_file =
+                delivered.map_or_else(|| looks_like_file(&mount.source), |one| one.is_file);
             // An empty volume can stand in for a directory, but not for a file.
-            let has_data = || original.records(service, mount).iter().any(|one| original.has_data(one));
-            let is_written = !mount.read_only && !mount.shared_storage && !is_system_path(&mount.source);
+            let has_data =
+                || original.records(service, mount).iter().any(|one| original.has_data(one));
+            let is_written =
+                !mount.read_only && !mount.shared_storage && !is_system_path(&mount.source);
             if is_project && is_written && (!is_file || has_data()) {
                 written.insert(Path::new(&mount.source), is_file);
             }
@@ -74,17 +89,30 @@ fn project_paths(original: &Original<'_>, names: CloneNames<'_>) -> BTreeMap<Str
             1 => format!("{}_path-{slug}", names.clone),
             count => format!("{}_path-{slug}.{count}", names.clone),
         };
-        paths.insert(path.display().to_string(), if is_file { format!("{name}/{SINGLE_FILE}") } else { name });
+        paths.insert(
+            path.display().to_string(),
+            if is_file { format!("{name}/{SINGLE_FILE}") } else { name },
+        );
     }
     paths
 }
 
 /// Returns the node of each service that reads the original's data in place.
-fn pinned_nodes(original: &Original<'_>, names: CloneNames<'_>, copied: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn pinned_nodes(
+    original: &Original<'_>,
+    names: CloneNames<'_>,
+    copied: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
     let pins = original.services().filter(|service| !service.is_global()).filter_map(|service| {
         let in_place = mounts::of_service(service).filter(|mount| match mount.r#type() {
-            MountType::Bind => !copied.keys().any(|root| Path::new(&mount.source).starts_with(root)),
-            _ => mount.volume.iter().flat_map(|own| volume::source(&own.options)).any(|source| !source.is_private()),
+            MountType::Bind => {
+                !copied.keys().any(|root| Path::new(&mount.source).starts_with(root))
+            }
+            _ => mount
+                .volume
+                .iter()
+                .flat_map(|own| volume::source(&own.options))
+                .any(|source| !source.is_private()),
         });
         let mut records = in_place.flat_map(|mount| original.records(service, mount));
         let node = records.find_map(|record| record.node.filter(|_| record.slot.is_none()))?;
@@ -103,7 +131,9 @@ pub(super) fn source(original: &Original<'_>, names: CloneNames<'_>) -> Option<S
         mount.volume = names.counterpart(&mount.volume).unwrap_or_default();
     }
     let payload_files = old.payload_files.into_iter().map(|(key, path)| {
-        let own = key.split_once('/').and_then(|(kind, name)| Some(format!("{kind}/{}", names.counterpart(name)?)));
+        let own = key
+            .split_once('/')
+            .and_then(|(kind, name)| Some(format!("{kind}/{}", names.counterpart(name)?)));
         (own.unwrap_or(key), path)
     });
     // Every field is listed, so that a new field, such as an upstream to follow, is not inherited.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use shoal_proto::ServiceId;
 use shoal_proto::v1::{
-    DiffAction, FieldDiff, ObjectDiff, PlanStackResponse, StackPlan, StackSource, StackSpec, TaskPlan,
-    TaskState,
+    DiffAction, FieldDiff, ObjectDiff, PlanStackResponse, StackPlan, StackSource, StackSpec,
+    TaskPlan, TaskState,
 };
 
 use super::{applied, diff, drift, snapshot};
@@ -90,13 +90,17 @@ pub fn plan(
 /// Names the present users of the volumes that are new to the stack, but already have data.
 fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: &mut StackPlan) {
     for name in after.volumes.iter().map(|volume| &volume.name) {
-        if before.volumes.iter().any(|old| old.name == *name) || store.copies(name).next().is_none() {
+        if before.volumes.iter().any(|old| old.name == *name) || store.copies(name).next().is_none()
+        {
             continue;
         }
-        for change in plan.changes.iter_mut().filter(|one| one.kind == "volume" && one.name == *name) {
+        for change in
+            plan.changes.iter_mut().filter(|one| one.kind == "volume" && one.name == *name)
+        {
             change.set_action(DiffAction::Update);
         }
-        let users: BTreeSet<&str> = store.volumes_named(name).flat_map(|one| one.services()).collect();
+        let users: BTreeSet<&str> =
+            store.volumes_named(name).flat_map(|one| one.services()).collect();
         plan.notes.push(match Vec::from_iter(users).join(", ").as_str() {
             "" => format!("volume {name} already exists and keeps its data"),
             users => format!("volume {name} already exists and is used by {users}"),

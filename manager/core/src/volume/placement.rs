@@ -108,11 +108,15 @@ impl Request<'_> {
     /// Checks that the volume is not a clone's volume whose data failed to arrive.
     fn check_filled(&self, requirement: &Requirement) -> Result<(), Unavailable> {
         let record = requirement.record.and_then(|id| self.store.volume(id));
-        if let Some(record) = record.filter(|one| one.state == VolumeState::New && one.operation.is_some())
+        if let Some(record) =
+            record.filter(|one| one.state == VolumeState::New && one.operation.is_some())
             && let Some(stack) = self.service.stack.and_then(|id| self.store.stack(id))
             && stack.spec.clone_origin.iter().any(|origin| origin.volumes.contains(&record.name))
         {
-            return Err(Unavailable::Unfilled { name: record.name.clone(), stack: stack.spec.name.clone() });
+            return Err(Unavailable::Unfilled {
+                name: record.name.clone(),
+                stack: stack.spec.name.clone(),
+            });
         }
         Ok(())
     }

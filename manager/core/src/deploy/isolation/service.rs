@@ -13,7 +13,8 @@ const PUBLISH_LABEL: &str = "shoal.clone.publish";
 /// Prefixes of the labels from which third-party reverse proxies take host names.
 const PROXY_LABELS: [&str; 2] = ["traefik.", "caddy"];
 /// The environment variables from which nginx-proxy takes host names.
-const PROXY_VARIABLES: [&str; 3] = ["VIRTUAL_HOST=", "VIRTUAL_HOST_MULTIPORTS=", "LETSENCRYPT_HOST="];
+const PROXY_VARIABLES: [&str; 3] =
+    ["VIRTUAL_HOST=", "VIRTUAL_HOST_MULTIPORTS=", "LETSENCRYPT_HOST="];
 
 impl Isolation<'_> {
     pub(super) fn service(&mut self, spec: &mut ServiceSpec, networks: &mut Vec<StackNetwork>) {
@@ -48,15 +49,19 @@ impl Isolation<'_> {
     fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
         let (store, clone) = (self.store, self.names.clone);
         let labels = [&spec.labels, &spec.task().container().labels];
-        let may_publish = labels.iter().any(|all| all.get(PUBLISH_LABEL).is_some_and(|name| name == clone));
+        let may_publish =
+            labels.iter().any(|all| all.get(PUBLISH_LABEL).is_some_and(|name| name == clone));
         let (mut ports, mut hosts) = (Vec::<PortSpec>::new(), Vec::<String>::new());
         if let Some(original) = store.stack_by_name(self.names.original).filter(|_| may_publish) {
             for service in store.stack_services(original.id) {
-                ports.extend(service.spec.ports.iter().filter(|one| one.published_port != 0).cloned());
+                ports.extend(
+                    service.spec.ports.iter().filter(|one| one.published_port != 0).cloned(),
+                );
                 hosts.extend(service.spec.routes.iter().map(|route| route.host.clone()));
             }
         }
-        let is_dropped = |port: &mut PortSpec| !may_publish || ports.iter().any(|one| one.overlaps(port));
+        let is_dropped =
+            |port: &mut PortSpec| !may_publish || ports.iter().any(|one| one.overlaps(port));
         let ports = spec.ports.extract_if(.., is_dropped).map(|port| match port.published_port {
             0 => format!("does not publish container port {}", port.target_port),
             number => format!("does not publish port {number}/{}", port.protocol()),
@@ -65,7 +70,12 @@ impl Isolation<'_> {
         ports.chain(routes.map(|route| format!("does not serve {}", route.host))).collect()
     }
 
-    fn namespaces(&self, task: &mut TaskSpec, networks: &mut Vec<StackNetwork>, notes: &mut Vec<String>) {
+    fn namespaces(
+        &self,
+        task: &mut TaskSpec,
+        networks: &mut Vec<StackNetwork>,
+        notes: &mut Vec<String>,
+    ) {
         let Some(container) = &mut task.container else { return };
         let had_network_mode = !container.network_mode.is_empty();
         for (key, mode) in [
@@ -90,13 +100,25 @@ impl Isolation<'_> {
     /// Drops fixed names and addresses. The original's names become aliases in the clone's networks,
     /// so that configuration files that contain them reach the clone.
     fn addresses(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
-        let name = task.container.as_mut().map(|one| take(&mut one.name)).filter(|name| !name.is_empty());
+        let name =
+            task.container.as_mut().map(|one| take(&mut one.name)).filter(|name| !name.is_empty());
         notes.extend(name.iter().map(|name| format!("has no container_name {name}")));
-        let original = service.strip_prefix(self.names.clone).map(|rest| format!("{}{rest}", self.names.original));
+        let original = service
+            .strip_prefix(self.names.clone)
+            .map(|rest| format!("{}{rest}", self.names.original));
         for attached in &mut task.networks {
             let mac = attached.interface.as_mut().map(|one| take(&mut one.mac_address));
-            let fixed = [take(&mut attached.address), take(&mut attached.address6), mac.unwrap_or_default()];
-            notes.extend(fixed.iter().filter(|one| !one.is_empty()).map(|one| format!("has no fixed address {one}")));
+            let fixed = [
+                take(&mut attached.address),
+                take(&mut attached.address6),
+                mac.unwrap_or_default(),
+            ];
+            notes.extend(
+                fixed
+                    .iter()
+                    .filter(|one| !one.is_empty())
+                    .map(|one| format!("has no fixed address {one}")),
+            );
             for alias in name.iter().chain(&original) {
                 if !attached.aliases.contains(alias) {
                     attached.aliases.push(alias.clone());
@@ -107,7 +129,10 @@ impl Isolation<'_> {
 
     fn placement(&self, service: &str, task: &mut TaskSpec, notes: &mut Vec<String>) {
         if task.priority > 0 {
-            notes.push(format!("has no priority {}, which could preempt the original", take(&mut task.priority)));
+            notes.push(format!(
+                "has no priority {}, which could preempt the original",
+                take(&mut task.priority)
+            ));
         }
         for affinity in task.placement.iter_mut().flat_map(|one| &mut one.affinities) {
             if let Some(own) = self.names.counterpart(&affinity.service) {
@@ -115,7 +140,10 @@ impl Isolation<'_> {
             }
         }
         if let Some(node) = self.origin.nodes.get(service).and_then(|id| self.store.host(id)) {
-            let (all, pin) = (&mut task.placement.get_or_insert_default().constraints, format!("node.id=={}", node.id));
+            let (all, pin) = (
+                &mut task.placement.get_or_insert_default().constraints,
+                format!("node.id=={}", node.id),
+            );
             if !all.contains(&pin) {
                 all.push(pin);
             }
@@ -135,7 +163,9 @@ fn remove_proxy_settings(spec: &mut ServiceSpec) -> bool {
     let container = spec.task.get_or_insert_default().container.get_or_insert_default();
     container.env.retain(|variable| keep(variable, &PROXY_VARIABLES));
     for labels in [&mut spec.labels, &mut container.labels] {
-        labels.retain(|key, value| (key == "traefik.enable" && value == "false") || keep(key, &PROXY_LABELS));
+        labels.retain(|key, value| {
+            (key == "traefik.enable" && value == "false") || keep(key, &PROXY_LABELS)
+        });
     }
     has_found
 }

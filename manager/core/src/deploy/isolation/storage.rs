@@ -31,30 +31,41 @@ impl Isolation<'_> {
     pub(super) fn storage(&mut self, stack: &mut StackSpec) {
         let mut used = Vec::new();
         for spec in stack.services.iter_mut().flat_map(|one| &mut one.spec) {
-            let Some(container) = spec.task.as_mut().and_then(|task| task.container.as_mut()) else { continue };
-            container.mounts.retain_mut(|one| one.r#type() != MountType::Bind || self.bind(&spec.name, one));
-            let volumes = container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Volume);
+            let Some(container) = spec.task.as_mut().and_then(|task| task.container.as_mut())
+            else {
+                continue;
+            };
+            container
+                .mounts
+                .retain_mut(|one| one.r#type() != MountType::Bind || self.bind(&spec.name, one));
+            let volumes =
+                container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Volume);
             used.extend(volumes.map(|mount| (&spec.name, mount)));
         }
         // The declaration of a host path holds only its backup policy.
         stack.volumes.retain(|volume| !volume.name.starts_with('/'));
         for (_, mount) in used.iter().filter(|(_, mount)| !mount.source.is_empty()) {
             if stack.volumes.iter().all(|one| one.name != mount.source) {
-                let (key, name, options) = (mount.source.clone(), mount.source.clone(), mount.volume.clone());
+                let (key, name, options) =
+                    (mount.source.clone(), mount.source.clone(), mount.volume.clone());
                 stack.volumes.push(StackVolume { key, name, options, ..Default::default() });
             }
         }
         let mut replaced = BTreeMap::<String, StackVolume>::new();
         for volume in &mut stack.volumes {
-            let is_shared = used.iter().any(|(_, one)| one.source == volume.name && one.shared_storage);
-            let own = replaced.entry(volume.name.clone()).or_insert_with(|| self.volume(volume, is_shared));
+            let is_shared =
+                used.iter().any(|(_, one)| one.source == volume.name && one.shared_storage);
+            let own = replaced
+                .entry(volume.name.clone())
+                .or_insert_with(|| self.volume(volume, is_shared));
             *volume = own.clone();
         }
         for (service, mount) in used {
             let own = replaced.get(&mount.source);
             if let Some(own) = own {
                 (mount.source, mount.external) = (own.name.clone(), own.external);
-                mount.volume = mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
+                mount.volume =
+                    mount.volume.take().or_else(|| own.options.clone()).filter(|_| !own.external);
             }
             if has_outside_data(mount.volume.as_ref())
                 || own.is_some_and(|own| own.external || has_outside_data(own.options.as_ref()))
@@ -70,7 +81,9 @@ impl Isolation<'_> {
         let mut new = StackVolume { backup: None, ..old.clone() };
         let has_options_on_node = !has_outside_data(old.options.as_ref())
             && self.store.copies(&old.name).any(|(_, copy)| copy.external_storage);
-        if has_options_on_node && (old.external || self.names.own(&old.name) != old.name) || is_shared && old.external {
+        if has_options_on_node && (old.external || self.names.own(&old.name) != old.name)
+            || is_shared && old.external
+        {
             return StackVolume { external: true, options: None, ..new };
         }
         // The key is the same in every deploy, while the name may contain the stack's name.
@@ -88,7 +101,11 @@ impl Isolation<'_> {
         if old.backup.as_ref().is_some_and(|policy| !policy.disabled) {
             self.note("volume", &new.name, "has no backup policy");
         }
-        StackVolume { external: false, options: Some(old.options.clone().unwrap_or_default()), ..new }
+        StackVolume {
+            external: false,
+            options: Some(old.options.clone().unwrap_or_default()),
+            ..new
+        }
     }
 
     /// Overrides a bind mount. Returns whether the clone keeps it.

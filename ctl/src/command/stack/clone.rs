@@ -1,0 +1,96 @@
+//! Implements `ctl stack clone`.
+
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use clap::Args;
+use shoal_proto::Timestamp;
+use shoal_proto::v1::{CloneStackRequest, VolumeOperationRequest};
+
+use super::rollout::WaitArgs;
+use crate::client::Client;
+use crate::command::volume::operation;
+use crate::stream_resume::with_retry;
+use crate::ui::{output, time};
+
+const AFTER_HELP: &str = "\
+The clone has its own volumes and networks. It has no published ports, host names, container names,
+fixed addresses, host sockets, backups or active schedules, and it mounts host paths and network
+volumes read-only. These overrides also apply to later deploys and updates. To publish a port or host
+name that the original does not have, give the service the label shoal.clone.publish=NEW.
+
+Examples:
+  ctl stack clone shop staging
+  ctl stack clone shop yesterday --at 24h --start";
+
+/// Make an isolated copy of a stack and its data, from live data or from a backup.
+#[derive(Debug, Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct CloneArgs {
+    /// Stack to copy
+    stack: String,
+    /// Name of the new stack
+    new: String,
+    /// Copy the latest backup instead of the live data
+    #[arg(long)]
+    from_backup: bool,
+    /// Copy the latest backup up to a time, such as 2026-03-01T12:00:00 or 24h (ago)
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    at: Option<Timestamp>,
+    /// Copy the backup with this ID; see "ctl backup ls"
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
+    /// Start the services, although they have the original's secrets
+    #[arg(long)]
+    start: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+impl CloneArgs {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        let Self { stack, new, at, start, wait, .. } = self;
+        let request = CloneStackRequest {
+            stack: stack.clone(),
+            name: new.clone(),
+            from_backup: self.from_backup || self.backup.is_some(),
+            at,
+            backup_id: self.backup.unwrap_or_default(),
+            start,
+        };
+        let cloned = client.stacks.clone_stack(request).await?.into_inner();
+        let deployed = cloned.deployed.unwrap_or_default();
+        let data = cloned.backup_time.map_or_else(
+            || "its live data".to_owned(),
+            |taken| format!("the backup taken {}", time::ago(Some(&taken)).to_lowercase()),
+        );
+        output::line(format!("Cloning {stack} to {new} from {data}"))?;
+        print_list("Changes", &deployed.notes)?;
+        print_list(&format!("Secrets shared with {stack}"), &cloned.shared_secrets)?;
+        output::line(format!(
+            "Environment variables and configs are also those of {stack}, and may reach outside services."
+        ))?;
+        output::warnings(&deployed.warnings);
+        if wait.detach {
+            return Ok(ExitCode::SUCCESS);
+        }
+        for operation_id in cloned.operation_ids {
+            let request = VolumeOperationRequest { operation_id };
+            let get = async || client.control.get_volume_operation(request.clone()).await;
+            let status = with_retry(get).await?.into_inner();
+            operation::follow(client, status, None).await.map_err(|error| {
+                anyhow!("{error:#}; remove the incomplete clone with \"ctl stack rm -v {new}\"")
+            })?;
+        }
+        if start {
+            return wait.wait(client, &deployed).await;
+        }
+        output::line(format!("Stack {new} is stopped. Start it with \"ctl stack start {new}\"."))?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn print_list(title: &str, items: &[String]) -> anyhow::Result<()> {
+    output::line(format!("{title}:{}", if items.is_empty() { " none" } else { "" }))?;
+    items.iter().try_for_each(|item| output::line(format!("  {item}")))
+}

@@ -1,0 +1,279 @@
+//! Tests of clones, and of stacks that share volumes.
+
+use shoal_proto::v1::{
+    AlertCondition, ClusterState, ContainerSpec, Mount, MountType, PortSpec, ReplicatedJobMode,
+    Schedule, ServiceSpec, StackVolume, VolumeOptions, VolumeReplicas, VolumeState, service_mode,
+};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
+
+use super::*;
+use crate::deploy::{WriterOptions, check_writers, update_service};
+use crate::store::{self, Meta, Slot, Volume};
+use crate::testing::{Cluster, declared, node, stack_spec, task};
+use crate::volume::{self, mounts, placement};
+use crate::volume_operation;
+
+fn cluster() -> Cluster {
+    let (mut cluster, mut host) = (Cluster::default(), node(1));
+    let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
+    cluster.put(store::Cluster { meta: Meta::default(), state });
+    host.description.protocol = PROTOCOL_VERSION;
+    host.description.volumes.insert("pgdata".to_owned(), Default::default());
+    cluster.put(host);
+    cluster
+}
+
+fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
+    spec.task.get_or_insert_default().container.get_or_insert_default()
+}
+
+/// Builds a stack whose service `db` mounts `sources`. The project directory is `/project`.
+fn project(name: &str, sources: &[&str]) -> StackSpec {
+    let mut spec = stack_spec(name, &["db"]);
+    for (index, source) in sources.iter().enumerate() {
+        let mut mount = Mount {
+            source: (*source).to_owned(),
+            target: format!("/m{index}"),
+            ..Mount::default()
+        };
+        if source.starts_with("/project") {
+            mount.node_id = NodeId::from_bits(1).to_string();
+        }
+        if source.starts_with('/') {
+            mount.set_type(MountType::Bind);
+        } else {
+            let nfs =
+                [("type", "nfs"), ("device", "nas:/x")].into_iter().filter(|_| *source == "nfs");
+            let options = nfs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            mount.volume = Some(VolumeOptions { options, ..Default::default() });
+            let (key, name, options) =
+                (format!("v{index}"), mount.source.clone(), mount.volume.clone());
+            spec.volumes.push(StackVolume { key, name, options, ..Default::default() });
+        }
+        container(declared(&mut spec, "db")).mounts.push(mount);
+    }
+    spec
+}
+
+fn request<T, E>(
+    cluster: &mut Cluster,
+    run: impl FnOnce(&Store, &mut Context<'_>, &mut Changes) -> Result<T, E>,
+) -> Result<T, E> {
+    let (result, changes) = cluster.propose(run);
+    result.inspect(|_| drop(cluster.apply(changes)))
+}
+
+fn deploy(cluster: &mut Cluster, spec: StackSpec) -> Result<DeploySummary, DeployError> {
+    request(cluster, |store, context, changes| deploy_stack(store, spec, true, context, changes))
+}
+
+fn update(
+    cluster: &mut Cluster,
+    edit: impl FnOnce(&mut ServiceSpec),
+) -> Result<Vec<String>, DeployError> {
+    request(cluster, |store, context, changes| {
+        let service = store.service_by_name("stage_db").unwrap();
+        let mut spec = (*service.spec).clone();
+        edit(&mut spec);
+        update_service(store, service, 0, spec, context, changes)?;
+        check_writers(store, WriterOptions::default(), context, changes)
+    })
+}
+
+fn clone_as(cluster: &mut Cluster, name: &str) -> Result<CloneSummary, CloneError> {
+    let wanted =
+        CloneStackRequest { stack: "live".into(), name: name.into(), ..Default::default() };
+    request(cluster, |store, context, changes| create(store, &wanted, None, None, context, changes))
+}
+
+/// Records that `live_db` has written to a volume.
+fn write(cluster: &mut Cluster, name: &str, slot: Option<Slot>) {
+    let mut record = cluster.with(|_, context| Volume::new(name, context));
+    (record.node, record.state, record.slot) =
+        (Some(NodeId::from_bits(1)), VolumeState::Ready, slot);
+    record.source = name.trim_end_matches(".slot2").to_owned();
+    record.add_user("live_db", slot, "/m0");
+    cluster.put(record);
+}
+
+fn port(published_port: u32) -> PortSpec {
+    PortSpec { published_port, target_port: 80, ..PortSpec::default() }
+}
+
+fn staged(cluster: &Cluster) -> Arc<Service> {
+    Arc::clone(cluster.store.service_by_name("stage_db").unwrap())
+}
+
+#[test]
+fn overrides_survive_deploys_and_updates() {
+    let file = |name| {
+        let sources = [
+            "pgdata",
+            "nfs",
+            "/srv/media",
+            "/project/up",
+            "/project/up/a",
+            "/var/run/docker.sock",
+            "/run",
+        ];
+        let mut spec = project(name, &sources);
+        let network = spec.networks[0].spec.get_or_insert_default();
+        (network.name, network.subnet) = ("backend".into(), "172.30.0.0/24".into());
+        let db = declared(&mut spec, "db");
+        db.ports.push(port(8080));
+        db.labels.insert("traefik.http.routers.shop.rule".into(), "Host(`shop.test`)".into());
+        db.task.get_or_insert_default().networks[0].address = "172.30.0.5".into();
+        container(db).name = "postgres".into();
+        spec
+    };
+    let mut cluster = cluster();
+    deploy(&mut cluster, file("live")).unwrap();
+    clone_as(&mut cluster, "stage").unwrap();
+    let db = staged(&cluster);
+    let mounted = mounts::of_service(&db).map(|one| (&*one.source, &*one.subpath, one.read_only));
+    let expected = [
+        ("stage_v0", "", false),
+        ("stage_v1", "", true),
+        ("/srv/media", "", true),
+        ("stage_path-up", "", false),
+        ("stage_path-up", "a", false),
+    ];
+    assert_eq!(Vec::from_iter(mounted), expected);
+    assert!(db.is_stopped() && db.spec.ports.is_empty() && db.container_name().is_none());
+    assert!(db.spec.labels.keys().all(|key| !key.starts_with("traefik")));
+    let attached = &db.spec.task().networks[0];
+    assert_eq!((&*attached.address, attached.aliases.join(" ")), ("", "postgres live_db".into()));
+    assert_eq!(
+        attached.network_id,
+        cluster.store.network_by_name("stage_backend").unwrap().id.to_string()
+    );
+
+    let revision = stack_history::as_running(&cluster.store, "stage").unwrap().snapshot;
+    for spec in [file("stage"), revision] {
+        deploy(&mut cluster, spec).unwrap();
+        assert_eq!(staged(&cluster).spec, db.spec);
+    }
+    update(&mut cluster, |spec| container(spec).env.push("A=b".into())).unwrap();
+    let edits: [fn(&mut ServiceSpec); 5] = [
+        |spec| spec.ports.push(port(9090)),
+        |spec| container(spec).mounts[0].source = "pgdata".into(),
+        |spec| container(spec).mounts[2].read_only = false,
+        |spec| container(spec).pid_mode = "service:live_db".into(),
+        |spec| spec.task.get_or_insert_default().networks[0].network_id = "backend".into(),
+    ];
+    for edit in edits {
+        let refused = update(&mut cluster, edit);
+        assert!(matches!(refused, Err(DeployError::CloneOverride { .. })), "{refused:?}");
+    }
+
+    let mut spec = file("stage");
+    declared(&mut spec, "db").ports.push(port(9090));
+    declared(&mut spec, "db").labels.insert("shoal.clone.publish".into(), "stage".into());
+    deploy(&mut cluster, spec).unwrap();
+    assert_eq!(staged(&cluster).spec.ports, [port(9090)]);
+}
+
+#[test]
+fn clone_leaves_foreign_networks_and_runs_no_cron_job() {
+    for network in ["host", "proxy_net"] {
+        let (mut cluster, mut spec) = (cluster(), project("live", &[]));
+        deploy(&mut cluster, project("proxy", &[])).unwrap();
+        spec.networks[0].external = true;
+        spec.networks[0].spec.get_or_insert_default().name = network.into();
+        let job = ReplicatedJobMode { max_concurrent: 1, total_completions: 1 };
+        let db = declared(&mut spec, "db");
+        db.mode.get_or_insert_default().mode = Some(service_mode::Mode::ReplicatedJob(job));
+        db.schedule = Some(Schedule { cron: "@hourly".into(), ..Default::default() });
+        deploy(&mut cluster, spec).unwrap();
+        clone_as(&mut cluster, "stage").unwrap();
+        let db = staged(&cluster);
+        let joined =
+            lookup::network(&cluster.store, &db.spec.task().networks[0].network_id).unwrap();
+        assert_eq!(joined.stack, db.stack);
+        assert!(db.spec.schedule.as_ref().unwrap().suspended);
+    }
+}
+
+#[test]
+fn no_slot_starts_without_its_data() {
+    let (mut cluster, mut spec) = (cluster(), project("live", &["pgdata"]));
+    container(declared(&mut spec, "db")).mounts[0].set_replicas(VolumeReplicas::Separate);
+    deploy(&mut cluster, spec).unwrap();
+    write(&mut cluster, "pgdata", Some(Slot(1)));
+    write(&mut cluster, "pgdata.slot2", Some(Slot(2)));
+    let operations = Vec::from_iter(clone_as(&mut cluster, "stage").unwrap().operations);
+    let obstacle = |cluster: &Cluster, slot| {
+        let placed = placement::for_task(&cluster.store, &task(1, &staged(cluster), slot));
+        placed.err().map(|reason| reason.to_string()).unwrap_or_default()
+    };
+    assert!(obstacle(&cluster, 1).contains("waiting for"));
+    cluster
+        .commit(|store, context, changes| {
+            volume_operation::cancel(store, &operations[0], context, changes)
+        })
+        .unwrap();
+    assert!(obstacle(&cluster, 1).contains("stage_v0 did not receive"));
+    cluster
+        .commit(|store, context, changes| volume::reset(store, "stage_v0", context, changes))
+        .unwrap();
+    assert_eq!(obstacle(&cluster, 1), "");
+    assert!(obstacle(&cluster, 2).contains("stage_v0.slot2 did not receive"));
+}
+
+#[test]
+fn clone_never_takes_existing_names() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["pg_data"])).unwrap();
+    write(&mut cluster, "old_v0", None);
+    assert!(matches!(clone_as(&mut cluster, "live"), Err(CloneError::Exists(_))));
+    assert!(matches!(clone_as(&mut cluster, "a/b"), Err(CloneError::Name(_))));
+    assert!(matches!(clone_as(&mut cluster, "pg"), Err(CloneError::Prefix(..))));
+    assert!(matches!(clone_as(&mut cluster, "old"), Err(CloneError::VolumeExists(_))));
+    clone_as(&mut cluster, "live_staging").unwrap();
+}
+
+#[test]
+fn alerts_of_a_clone_are_not_announced() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &[])).unwrap();
+    clone_as(&mut cluster, "stage").unwrap();
+    let is_silent = |stack| {
+        crate::alert::silence::applies(
+            &cluster.store,
+            stack,
+            "",
+            AlertCondition::CrashLoop,
+            cluster.now,
+        )
+    };
+    assert!(is_silent("stage") && !is_silent("live"));
+}
+
+#[test]
+fn second_writer_must_declare_the_volume_external() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["pgdata"])).unwrap();
+    let is_refused = |error| matches!(error, DeployError::SharedVolume { services, .. } if services == ["live_db"]);
+    let mut spec = project("stage", &["pgdata"]);
+    assert!(deploy(&mut cluster, spec.clone()).is_err_and(is_refused));
+    let mut reader = spec.clone();
+    container(declared(&mut reader, "db")).mounts[0].read_only = true;
+    deploy(&mut cluster, reader).unwrap();
+    assert!(deploy(&mut cluster, spec.clone()).is_err_and(is_refused));
+    assert!(
+        update(&mut cluster, |spec| container(spec).mounts[0].read_only = false)
+            .is_err_and(is_refused)
+    );
+
+    spec.volumes[0].external = true;
+    assert!(deploy(&mut cluster, spec).unwrap().warnings.is_empty());
+    assert!(
+        deploy(&mut cluster, project("live", &["pgdata", "/project/up"]))
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
+    let warnings =
+        deploy(&mut cluster, project("stage", &["pgdata", "/project/up"])).unwrap().warnings;
+    assert_eq!(warnings.iter().filter(|one| one.contains("also written by live_db")).count(), 2);
+}
