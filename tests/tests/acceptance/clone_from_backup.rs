@@ -5,7 +5,7 @@ use shoal_tests::{Agent, serial_guard, skip};
 use crate::data_safety::backups::{ctl, deploy, in_volume};
 
 #[test]
-#[ignore = "runs restic many times"]
+#[ignore = "make acceptance"]
 fn clone_has_the_data_of_the_backup_and_leaves_the_snapshots_alone() {
     let _turn = serial_guard();
     if skip() {
