@@ -3,6 +3,7 @@
 
 mod alerts;
 mod audit;
+mod backup_checks;
 mod cluster;
 mod control;
 pub(crate) mod error;

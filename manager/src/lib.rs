@@ -5,6 +5,7 @@
 mod alerts;
 mod api;
 pub mod backup;
+mod backup_checks;
 mod bootstrap;
 pub mod ca;
 mod ca_rotation;
@@ -21,6 +22,7 @@ mod logs;
 pub mod loops;
 mod manager;
 mod membership;
+mod node_client;
 mod peers;
 pub mod raft;
 mod random;

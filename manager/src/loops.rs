@@ -24,9 +24,10 @@ use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
+use shoal_core::volume_operation::backup::check;
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
-use crate::{alerts, ca_rotation, certificates, encryption, membership};
+use crate::{alerts, backup_checks, ca_rotation, certificates, encryption, membership};
 pub(crate) use jobs::Jobs;
 
 /// Creates the leader's loops. Each future runs one loop, and returns when leadership is lost.
@@ -48,6 +49,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env))),
+        run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),
         run("notifications", Box::new(alerts::delivery::DeliveryLoop::new(env))),
         always("archive", Box::<alerts::archive::PruneLoop>::default()),
         always("certificates", Box::new(certificates::CertificateLoop::new(env))),
@@ -88,6 +90,8 @@ pub trait Environment: Send + Sync {
 
     /// Returns the heartbeats that the agent sessions record.
     fn liveness(&self) -> &Mutex<Liveness>;
+    /// Checks the backup repository with this name.
+    async fn check_backups(&self, name: &str) -> check::Outcome;
     /// Sends `batch` to a notifier as one message.
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError>;
     /// Obtains and verifies a certificate for the HTTP ingress.

@@ -129,11 +129,32 @@ impl Control for Api {
         self.volume_snapshots(request.get_ref()).await.map(Response::new)
     }
 
+    async fn forget_snapshots(
+        &self,
+        request: Request<v1::ForgetSnapshotsRequest>,
+    ) -> Result<Response<v1::DeleteSnapshotsResponse>, Status> {
+        self.handle_forget_snapshots(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_backup_checks(
+        &self,
+        _: Request<v1::ListBackupChecksRequest>,
+    ) -> Result<Response<v1::ListBackupChecksResponse>, Status> {
+        self.handle_list_backup_checks().await.map(Response::new)
+    }
+
+    async fn check_backups(
+        &self,
+        request: Request<v1::CheckBackupsRequest>,
+    ) -> Result<Response<v1::CheckRepositoryResponse>, Status> {
+        self.handle_check_backups(request.into_inner()).await.map(Response::new)
+    }
+
     async fn restore_volume(
         &self,
         request: Request<RestoreVolumeRequest>,
     ) -> Result<Response<VolumeOperationStatus>, Status> {
-        let request = request.into_inner();
+        let request = self.locate_snapshot(request.into_inner()).await?;
         self.change_operation(|store, context, changes| {
             start_restore(store, &request, context, changes)
         })

@@ -1,42 +1,142 @@
-//! Lists a volume's snapshots through a node, so that the repository's secrets never reach a client.
+//! Lists and deletes snapshots through a node, so that a repository's secrets never reach a client.
 
-use shoal_core::volume_operation::backup;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use shoal_core::lookup;
+use shoal_core::store::{Node, Store};
+use shoal_core::volume_operation::backup::check;
 use shoal_proto::v1::volumes_client::VolumesClient;
-use shoal_proto::v1::{BackupSource, VolumeSnapshots};
-use shoal_rpc::dial::{node_endpoint, root_cause};
-use shoal_rpc::limit::decode::checked_response;
+use shoal_proto::v1::{
+    BackupSource, DeleteSnapshotsRequest, DeleteSnapshotsResponse, ForgetSnapshotsRequest,
+    ReadSnapshotsRequest, RestoreVolumeRequest, VolumeSnapshot, VolumeSnapshots,
+};
+use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select};
 use tonic::Status;
-use tonic::body::Body;
-use tower::util::MapResponse;
 
 use super::Api;
 use super::volume_operations::operation_status;
+use crate::node_client;
 
 impl Api {
+    /// Returns the node that opens the repository of `source`, and what it needs for that.
+    pub(super) fn repository_query<'a>(
+        &self,
+        store: &'a Store,
+        source: &BackupSource,
+    ) -> Result<(&'a Arc<Node>, ReadSnapshotsRequest), Status> {
+        if source.volume == CLUSTER_REPOSITORY {
+            if self.user.as_ref().is_some_and(|user| !user.is_admin()) {
+                return Err(Status::permission_denied("the cluster's backups need the admin role"));
+            }
+            if source.repository.is_some() || !source.node.is_empty() {
+                return Err(Status::invalid_argument(
+                    "--repository and --node apply only to volumes",
+                ));
+            }
+        }
+        check::query(store, source, self.shared.node).map_err(operation_status)
+    }
+
+    /// Lists the snapshots in one repository, oldest first.
+    pub(super) async fn read_snapshots(
+        &self,
+        node: &Node,
+        request: ReadSnapshotsRequest,
+    ) -> Result<Vec<VolumeSnapshot>, Status> {
+        let path = "/shoal.v1.Volumes/ReadSnapshots";
+        let channel = node_client::connect(&self.shared.credentials, node, path).await?;
+        let listed = VolumesClient::new(channel).read_snapshots(request).await;
+        Ok(listed.map_err(|status| node_client::failed(node, &status))?.into_inner().snapshots)
+    }
+
+    async fn snapshots_in(
+        &self,
+        store: &Store,
+        source: &BackupSource,
+    ) -> Result<Vec<VolumeSnapshot>, Status> {
+        let (node, request) = self.repository_query(store, source)?;
+        self.read_snapshots(node, request).await
+    }
+
+    /// Lists a volume's snapshots, including those of manual backups to other repositories. Fails
+    /// only if none of the repositories can be read.
     pub(super) async fn volume_snapshots(
         &self,
         source: &BackupSource,
     ) -> Result<VolumeSnapshots, Status> {
         let store = self.store().await?;
-        let (node, request) = backup::snapshot_query(&store, source).map_err(operation_status)?;
-        let (name, address) = (&node.spec.name, &node.status.address);
-        let unreachable = |error: tonic::transport::Error| {
-            let cause = root_cause(&error);
-            Status::failed_precondition(format!(
-                "node {name} cannot be reached at {address}: {cause}"
-            ))
-        };
-        let tls = self.shared.credentials.current().client_config();
-        let endpoint = node_endpoint(address, node.id, tls).map_err(unreachable)?;
-        let channel = endpoint.connect().await.map_err(unreachable)?;
-        let channel = MapResponse::new(channel, |response: http::Response<Body>| {
-            response.map(|body| checked_response("/shoal.v1.Volumes/ReadSnapshots", body))
-        });
-        match VolumesClient::new(channel).read_snapshots(request).await {
-            Ok(listed) => Ok(listed.into_inner()),
-            Err(status) => {
-                Err(Status::failed_precondition(format!("node {name}: {}", status.message())))
+        let sources = check::sources(&store, source);
+        let reads = Vec::from_iter(sources.iter().map(|one| self.snapshots_in(&store, one)));
+        let results = join_all(reads).await;
+        let (mut snapshots, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for (from, result) in sources.iter().zip(results) {
+            let repository = from.repository.as_ref().filter(|_| source.repository.is_none());
+            match result {
+                Ok(listed) => {
+                    let new = listed.into_iter().filter(|one| seen.insert(one.id.clone()));
+                    snapshots.extend(
+                        new.map(|one| VolumeSnapshot { repository: repository.cloned(), ..one }),
+                    );
+                }
+                Err(status) => errors.push(status),
             }
         }
+        if errors.len() == sources.len() {
+            return Err(errors.remove(0));
+        }
+        snapshots
+            .sort_by_key(|one: &VolumeSnapshot| one.created_at.map(|at| (at.seconds, at.nanos)));
+        let volume = lookup::volume(&store, &source.volume);
+        Ok(VolumeSnapshots {
+            snapshots,
+            instance: store.instance().to_owned(),
+            history: volume.map(|volume| volume.history().to_owned()).unwrap_or_default(),
+            warnings: errors.iter().map(|status| status.message().to_owned()).collect(),
+        })
+    }
+
+    /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
+    pub(super) async fn locate_snapshot(
+        &self,
+        mut request: RestoreVolumeRequest,
+    ) -> Result<RestoreVolumeRequest, Status> {
+        let (store, source) = (self.store().await?, request.source.get_or_insert_default());
+        match &check::sources(&store, source)[..] {
+            [only] => source.clone_from(only),
+            _ => {
+                let all = self.volume_snapshots(source).await?;
+                let fail = |text: String| {
+                    Status::failed_precondition(
+                        [&[text][..], &all.warnings[..]].concat().join("; "),
+                    )
+                };
+                let found = select(&all.snapshots, &request.snapshot, &all.instance);
+                let found = found.map_err(|error| fail(error.to_string()))?;
+                let volume = lookup::volume(&store, &source.volume);
+                let is_last = volume.is_ok_and(|one| found.id.starts_with(&one.backup.snapshot_id));
+                if request.snapshot.is_empty() && !all.warnings.is_empty() && !is_last {
+                    return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
+                }
+                source.repository.clone_from(&found.repository);
+                request.snapshot.clone_from(&found.id);
+            }
+        }
+        Ok(request)
+    }
+
+    pub(super) async fn handle_forget_snapshots(
+        &self,
+        request: ForgetSnapshotsRequest,
+    ) -> Result<DeleteSnapshotsResponse, Status> {
+        let (store, source) = (self.store().await?, request.source.unwrap_or_default());
+        store.check_not_paused().map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let (node, repository) = self.repository_query(&store, &source)?;
+        let path = "/shoal.v1.Volumes/DeleteSnapshots";
+        let channel = node_client::connect(&self.shared.credentials, node, path).await?;
+        let request = DeleteSnapshotsRequest { repository: Some(repository), ids: request.ids };
+        let deleted = VolumesClient::new(channel).delete_snapshots(request).await;
+        Ok(deleted.map_err(|status| node_client::failed(node, &status))?.into_inner())
     }
 }

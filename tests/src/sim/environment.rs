@@ -14,6 +14,7 @@ use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Notifier, Origin};
+use shoal_core::volume_operation::backup::check;
 use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
@@ -165,6 +166,13 @@ impl Environment for SimEnvironment {
 
     fn liveness(&self) -> &Mutex<Liveness> {
         &self.liveness
+    }
+
+    async fn check_backups(&self, _: &str) -> check::Outcome {
+        match self.call_server().await {
+            true => check::Outcome::Checked(String::new()),
+            false => check::Outcome::Failed("the repository is down".to_owned()),
+        }
     }
 
     async fn notify(&self, _: &Notifier, _: &Batch) -> Result<(), NotifyError> {

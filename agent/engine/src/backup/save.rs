@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{std_duration, timestamp};
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupResult, BackupSecrets, VolumeSnapshot};
+use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use tokio::sync::OnceCell;
 
 use super::restic::Restic;
@@ -153,7 +154,8 @@ impl<'a> Backup<'a> {
         snapshot: &VolumeSnapshot,
     ) -> Result<(String, Option<String>), BackupError> {
         let options = snapshots::options(snapshot);
-        let mut args = vec!["backup", "--json", "--quiet", path];
+        let exclude = format!("--exclude={RESTORE_DIR_PREFIX}*");
+        let mut args = vec!["backup", "--json", "--quiet", &exclude, path];
         args.extend(options.iter().map(String::as_str));
         args.extend(source.flags);
         let files = Some((source.dir, path, MountAccess::Read));

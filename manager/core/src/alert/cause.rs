@@ -53,7 +53,7 @@ impl<'a> Cause<'a> {
         // After any other operation, it is unknown which backup the error belongs to.
         let is_file_backup = |last: &VolumeOperation| {
             use VolumeOperationKind::{Backup, OfflineBackup};
-            let policy = last.backup.as_ref().and_then(|job| job.policy.as_ref());
+            let policy = last.job(&volume.name).and_then(|job| job.policy.as_ref());
             matches!(last.kind(), Backup | OfflineBackup)
                 && !last.is_running()
                 && policy.is_some_and(|policy| policy.dump.is_none())

@@ -2,6 +2,7 @@
 //!
 //! A changed summary costs a Raft write, so summaries contain no counters or times.
 
+mod backup;
 mod service;
 mod stack;
 mod volume;
@@ -12,9 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, IngressFailed, LogShippingFailed,
-    ManagerUnreachable, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown,
-    ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
+    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, IngressFailed,
+    LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing,
+    ServiceDown, ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -38,7 +39,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
@@ -84,6 +85,7 @@ pub(super) fn scan(
     }
     store.stacks().for_each(|stack| scan.stack(stack));
     store.volumes().for_each(|volume| scan.volume(volume));
+    scan.cluster_backups();
     store.certificates().for_each(|certificate| scan.certificate(certificate));
     let mut problems = std::mem::take(&mut scan.problems);
     problems.retain(|(condition, _), _| scan.supports(*condition));

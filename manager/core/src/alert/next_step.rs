@@ -203,8 +203,8 @@ fn lost_data(volume: &Volume) -> String {
 }
 
 /// Names what a volume operation depends on.
-fn dependencies(operation: &VolumeOperation) -> &'static str {
-    match operation.backup.as_ref().and_then(|job| job.policy.as_ref()) {
+fn dependencies(volume: &Volume, operation: &VolumeOperation) -> &'static str {
+    match operation.job(&volume.name).and_then(|job| job.policy.as_ref()) {
         Some(policy) if policy.dump.is_some() => "the dump command and the repository",
         Some(_) => "the repository",
         None if operation.kind() == VolumeOperationKind::Move => "both nodes and their connection",
@@ -214,7 +214,8 @@ fn dependencies(operation: &VolumeOperation) -> &'static str {
 
 /// Returns the next step for a volume operation that takes too long.
 pub(super) fn slow(volume: &Volume, operation: &VolumeOperation) -> String {
-    let (parts, kind, name) = (dependencies(operation), operation.kind(), volume.unique_name());
+    let (parts, kind, name) =
+        (dependencies(volume, operation), operation.kind(), volume.unique_name());
     format!("Check {parts}. To end the {kind}, run `ctl volume cancel {name}`.")
 }
 

@@ -4,14 +4,13 @@
 //! which names its secrets. Their contents are added only to messages for the node that runs restic.
 
 pub(super) mod begin;
+pub mod check;
 pub(crate) mod history;
 pub mod policy;
 mod schedule;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use shoal_proto::api::time::system_time;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSource, BackupStatus,
@@ -100,7 +99,6 @@ fn locate<'a>(
 ) -> Result<(Option<&'a Volume>, BackupRepository), OperationError> {
     let text = &source.volume;
     let volume = match lookup::volume(store, text) {
-        Ok(volume) if volume.is_path() => return Err(OperationError::HostPath(text.clone())),
         Ok(volume) => Some(&**volume),
         Err(LookupError::Missing { .. }) if text.split('@').all(is_valid_name) => None,
         Err(error) => return Err(error.into()),
@@ -121,14 +119,6 @@ fn reading_node<'a, 'v>(
         ("", None) => lookup::node(store, &source.default_node),
         (name, _) => lookup::node(store, name),
     }
-}
-
-/// Returns the time between scheduled backups, if `operation` is a backup whose policy has a
-/// schedule.
-pub(crate) fn interval(operation: &VolumeOperation) -> Option<Duration> {
-    let schedule = policy::schedule(operation.backup.as_ref()?.policy.as_ref()?).ok()??;
-    let next = schedule.after(system_time(operation.started_at.as_ref()?))?;
-    schedule.after(next)?.duration_since(next).ok()
 }
 
 fn record_attempt(status: &mut BackupStatus, error: String, context: &Context<'_>) {

@@ -18,6 +18,7 @@ pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
     store.instance().clone_into(&mut job.instance);
     volume.history().clone_into(&mut job.history);
     job.restored = volume.backup.restored;
+    super::run::stamp(store, job);
     let usual = policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
     job.manual =
         repository(job).map(|one| &one.location) != usual.as_ref().map(|one| &one.location);

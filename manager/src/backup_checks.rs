@@ -1,0 +1,109 @@
+//! Checks backup repositories through the nodes. The rules are in [`check`].
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use shoal_core::store::{Changes, Object, Store};
+use shoal_core::volume_operation::backup::check::{self, Outcome};
+use shoal_proto::NodeId;
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::volumes_client::VolumesClient;
+use shoal_proto::v1::{BackupSource, CheckRepositoryRequest};
+use tonic::Status;
+
+use crate::ca::Credentials;
+use crate::loops::{Environment, Jobs, Loop, Now, Step};
+use crate::node_client;
+use crate::raft::Commit;
+
+/// Interval between looks at the schedules, while there are any.
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// Time after which a check fails, so that one node cannot hold up all other checks.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+
+/// Checks one repository. `manager` is the local node.
+pub(crate) async fn run(
+    credentials: &Credentials,
+    store: &Store,
+    manager: NodeId,
+    source: &BackupSource,
+    read_all: bool,
+) -> Outcome {
+    // Another sample would probably miss the damage that is already known.
+    let read_all = read_all || !check::status(store, &source.volume).damage.is_empty();
+    let call = async {
+        let query = check::query(store, &check::sources(store, source)[0], manager);
+        let (node, repository) =
+            query.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let channel =
+            node_client::connect(credentials, node, "/shoal.v1.Volumes/CheckRepository").await?;
+        let request = CheckRepositoryRequest { repository: Some(repository), read_all };
+        let response = VolumesClient::new(channel).check_repository(request).await;
+        response.map_err(|status| node_client::failed(node, &status))
+    };
+    match tokio::time::timeout(CHECK_TIMEOUT, call).await {
+        Ok(Ok(response)) => Outcome::Checked(response.into_inner().damage),
+        Ok(Err(status)) => Outcome::Failed(status.message().to_owned()),
+        Err(_) => Outcome::Failed(format!("the check timed out after {CHECK_TIMEOUT:?}")),
+    }
+}
+
+/// Runs the scheduled checks, one at a time. It has no timer while there are none.
+pub(crate) struct CheckLoop {
+    env: Arc<dyn Environment>,
+    jobs: Jobs<(String, Outcome)>,
+    has_schedules: bool,
+}
+
+impl CheckLoop {
+    pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
+        Self { env: Arc::clone(env), jobs: Jobs::new(), has_schedules: false }
+    }
+}
+
+impl Loop for CheckLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let (mut changes, time) = (Changes::default(), now.context.now);
+        if let Some((name, outcome)) = self.jobs.finished.first() {
+            check::record(store, name, outcome, &now.context, &mut changes);
+            return Step::new(changes, Some(now.uptime));
+        }
+        let mut all = check::repositories(store);
+        all.retain(check::Repository::is_scheduled);
+        all.sort_by_cached_key(check::Repository::due_at);
+        self.has_schedules = !all.is_empty();
+        for one in all {
+            // The schedule begins now if it is new or the clock was set back.
+            if one.status.scheduled_at.is_none_or(|at| system_time(&at) > time) {
+                check::record(store, &one.name, &Outcome::Scheduled, &now.context, &mut changes);
+            } else if !self.jobs.is_running()
+                && one.due_at().is_some_and(|at| at <= time)
+                && check::is_reachable(store, &one.name)
+            {
+                let (env, name) = (Arc::clone(&self.env), one.name);
+                self.jobs.start(async move {
+                    let outcome = env.check_backups(&name).await;
+                    (name, outcome)
+                });
+            }
+        }
+        Step::new(changes, self.has_schedules.then(|| now.uptime + POLL_INTERVAL))
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        !self.has_schedules
+            && commit.touches(|object| match object {
+                Object::Volume(volume) => volume.backup.succeeded_at.is_some(),
+                _ => matches!(object, Object::Stack(_) | Object::Cluster(_) | Object::BackupRun(_)),
+            })
+    }
+
+    fn committed(&mut self, _: Option<&Commit>) {
+        self.jobs.finished.clear();
+    }
+
+    fn poll_jobs(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.jobs.poll(context)
+    }
+}

@@ -1,0 +1,42 @@
+//! Connects a manager to the API of a node.
+
+use shoal_core::store::Node;
+use shoal_rpc::dial::{node_endpoint, root_cause};
+use shoal_rpc::limit::decode::checked_response;
+use tonic::body::Body;
+use tonic::transport::Error;
+use tonic::{Code, Status};
+use tower::util::{BoxService, MapResponse};
+
+use crate::ca::Credentials;
+
+/// A connection for calls of one method.
+pub(crate) type NodeChannel = BoxService<http::Request<Body>, http::Response<Body>, Error>;
+
+/// Connects to `node`. Responses are limited as those of the method with this gRPC `path`.
+pub(crate) async fn connect(
+    credentials: &Credentials,
+    node: &Node,
+    path: &'static str,
+) -> Result<NodeChannel, Status> {
+    let (name, address) = (&node.spec.name, &node.status.address);
+    let unreachable = |error: Error| {
+        let cause = root_cause(&error);
+        Status::failed_precondition(format!("node {name} cannot be reached at {address}: {cause}"))
+    };
+    let tls = credentials.current().client_config();
+    let endpoint = node_endpoint(address, node.id, tls).map_err(unreachable)?;
+    let channel = endpoint.connect().await.map_err(unreachable)?;
+    Ok(BoxService::new(MapResponse::new(channel, move |response: http::Response<Body>| {
+        response.map(|body| checked_response(path, body))
+    })))
+}
+
+/// Converts the error of a call to `node` into the error for the user.
+pub(crate) fn failed(node: &Node, status: &Status) -> Status {
+    let message = match status.code() {
+        Code::Unimplemented => "its agent is too old; upgrade it",
+        _ => status.message(),
+    };
+    Status::failed_precondition(format!("node {}: {message}", node.spec.name))
+}
