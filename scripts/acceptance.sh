@@ -9,14 +9,7 @@ need_docker_clients
 mkdir -p target/compose/bin
 ln -sf "$PWD/target/test-images/docker-clients/bin/docker-compose" target/compose/bin
 PATH=$PWD/target/compose/bin:$PATH
-# The backup scenario needs "rclone serve s3" (version 1.65), which Debian 12 lacks.
-PATH=$PWD/target/rclone/bin:$PATH
-if [[ $(rclone serve s3 --help 2>/dev/null) != *--auth-key* ]]; then
-    command -v micromamba >/dev/null ||
-        fail "rclone 1.65 or later is required: put it on PATH, or install micromamba"
-    say "installing rclone"
-    micromamba create -q -y -p "$PWD/target/rclone" --override-channels -c conda-forge 'rclone>=1.65'
-fi
+need_rclone
 PATH=$PWD/target/grpcurl/bin:$PATH
 if ! command -v grpcurl >/dev/null; then
     command -v micromamba >/dev/null || fail "grpcurl is required: put it on PATH, or install micromamba"

@@ -26,6 +26,7 @@ network/restart Agent restarts
 cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
 cluster/move Volume moves
+cluster/backup Volume backups
 host/syslog Logs and metrics
 host/metrics Logs and metrics
 cluster/dashboard Dashboard
@@ -55,6 +56,8 @@ need_browser
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync pigz pigz wrk wrk h2load nghttp2-client openssl openssl python3 python3
 need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguard-go
+(need restic restic mkfs.btrfs btrfs-progs && need_rclone) || say "cluster/backup lacks its programs"
+PATH=$PWD/target/rclone/bin:$PATH
 # Under systemd, these packages would start their daemons.
 [ -d /run/systemd/system ] || (need dockerd docker.io podman podman nginx nginx caddy caddy) ||
     say "some peers are not available"
@@ -63,7 +66,7 @@ need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguar
 clients=$PWD/target/test-images/docker-clients/bin
 export PATH=$PATH:/usr/sbin:$clients
 compose_path=$clients:/usr/libexec/docker/cli-plugins
-examples/images/pack.sh target/test-images nginx python
+examples/images/pack.sh target/test-images nginx python postgres
 examples/hello/image.sh >target/test-images/hello.tar
 
 # `cargo bench` would compile every dependency again, because it cannot use panic = "abort". So the

@@ -273,3 +273,14 @@ debian() {
     log=$(as_root debootstrap --variant=minbase "${@:2}" "$release" "$1" "$mirror" 2>&1) ||
         { tail <<<"$log" >&2; fail "debootstrap failed (see above)"; }
 }
+
+# Puts rclone on PATH. Backups are tested with "rclone serve s3" (version 1.65), which Debian 12 lacks.
+need_rclone() {
+    PATH=$PWD/target/rclone/bin:$PATH
+    if [[ $(rclone serve s3 --help 2>/dev/null) != *--auth-key* ]]; then
+        command -v micromamba >/dev/null ||
+            fail "rclone 1.65 or later is required: put it on PATH, or install micromamba"
+        say "installing rclone"
+        micromamba create -q -y -p "$PWD/target/rclone" --override-channels -c conda-forge 'rclone>=1.65'
+    fi
+}

@@ -188,7 +188,11 @@ impl Agent {
 
     /// Like [`Self::format_data`], with ext4 and enough space for a database.
     pub fn format_large_data(&mut self) {
-        self.disk = Some(Disk::with_size("ext4", &self.dir().join("data"), 2 << 30));
+        self.format_sized_data("ext4", 2 << 30);
+    }
+
+    pub(crate) fn format_sized_data(&mut self, file_system: &str, bytes: u64) {
+        self.disk = Some(Disk::with_size(file_system, &self.dir().join("data"), bytes));
     }
 
     /// Starts the agent with its existing directories and waits until it is ready. A new cluster

@@ -2,6 +2,7 @@
 //! `#[ignore = "make acceptance"]`.
 
 mod backup_faults;
+mod backup_pauses;
 mod clone_from_backup;
 mod docker_builds;
 mod docker_compose;

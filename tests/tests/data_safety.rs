@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 mod bind_mounts;
 mod clones;
+mod capture;
 mod lifecycle;
 pub(crate) mod moves;
 mod node_loss;

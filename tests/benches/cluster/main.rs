@@ -22,6 +22,7 @@ mod dashboard;
 mod ingress;
 mod rollout;
 mod swarm;
+mod volume_backup;
 mod volume_move;
 
 use std::time::{Duration, Instant};
@@ -59,6 +60,9 @@ fn main() {
     }
     if is_selected("move") {
         volume_move::measure(runs);
+    }
+    if is_selected("backup") {
+        volume_backup::measure(runs);
     }
     if is_selected("agents") {
         agents::measure();

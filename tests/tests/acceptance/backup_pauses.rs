@@ -1,0 +1,152 @@
+//! A backup interrupts a service only briefly, whatever happens to the repository or the agent.
+
+use std::fs;
+use std::process::Command;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use shoal_tests::backup_lab::BackupLab;
+use shoal_tests::{Agent, images_missing, serial_guard, skip, timeout_multiplier, until};
+
+use crate::data_safety::backups::{ctl, deploy, helper_of, in_volume};
+
+const BACKUP: [&str; 3] = ["volume", "backup", "app_data"];
+
+/// Starts an agent on tmpfs, where each pass compares all files. Also returns a repository.
+fn start() -> (Agent, String) {
+    let mut agent = Agent::prepare();
+    agent.limit_data("300m");
+    agent.restart();
+    agent.import_busybox();
+    let repository = agent.dir().join("backups").display().to_string();
+    fs::create_dir(&repository).unwrap();
+    (agent, repository)
+}
+
+fn signal(pid: &str, signal: &str) {
+    assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
+}
+
+fn is_paused(agent: &Agent) -> bool {
+    let groups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let files = groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
+    files.flat_map(fs::read_to_string).any(|state| ["FROZEN", "1"].contains(&state.trim()))
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn paused_service_resumes_if_the_agent_hangs_or_dies() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    for (fault, limit) in [("-STOP", "max_pause: 8s"), ("-KILL", "max_pause: 10m")] {
+        let (mut agent, repository) = start();
+        deploy(&agent, &repository, limit);
+        in_volume(&agent, "seq 10000 | xargs touch");
+        let (pid, tasks) = (agent.pid().to_string(), agent.running("app"));
+        let mut client = Command::new(shoal_tests::binary("ctl"));
+        client.env("SHOAL_HOST", format!("unix://{}", agent.socket().display()));
+        let mut client = client.args(BACKUP).spawn().unwrap();
+        while !is_paused(&agent) {
+            assert_eq!(client.try_wait().unwrap(), None, "the backup did not pause the service");
+            sleep(Duration::from_millis(2));
+        }
+        signal(&pid, fault);
+        assert!(fault == "-KILL" || is_paused(&agent));
+        until("the service resumes", || is_paused(&agent), |is_paused| !is_paused);
+        agent.kill("-9");
+        agent.restart();
+        client.wait().unwrap();
+        until("the same task runs", || agent.running("app"), |now| *now == tasks);
+    }
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, repository) = start();
+    for (settings, fill, reason) in [
+        ("max_pause: 1ms", "seq 2000 | xargs touch", "max_pause is 1ms"),
+        ("stop: true", "dd if=/dev/zero of=large bs=1M count=160", "MiB of disk space"),
+    ] {
+        deploy(&agent, &repository, settings);
+        in_volume(&agent, fill);
+        let tasks = agent.running("app");
+        let warning = agent.expect_exit(0, &BACKUP).stderr;
+        assert!([reason, "inconsistent", "dump"].iter().all(|one| warning.contains(one)), "{warning}");
+        assert_eq!(agent.running("app"), tasks);
+    }
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn stalled_upload_keeps_no_service_stopped_and_its_copy_gives_way() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, repository) = start();
+    deploy(&agent, &repository, "stop: true");
+    in_volume(&agent, "echo saved >state");
+    let tasks = agent.running("app");
+    scope(|scope| {
+        let backup = scope.spawn(|| agent.expect_exit(0, &BACKUP));
+        let restic = helper_of(&agent, "\0backup\0");
+        let pid = restic.file_name().unwrap().to_str().unwrap();
+        signal(pid, "-STOP");
+        in_volume(&agent, "echo newer >state");
+        assert_ne!(agent.running("app"), tasks);
+        signal(pid, "-CONT");
+        backup.join().unwrap();
+    });
+    assert!(!ctl(&agent, 0, "events --since 1h --until 0s").stdout.contains("unschedulable"));
+
+    let copies = || fs::read_dir(agent.dir().join("data/captures")).unwrap().count();
+    assert_eq!(copies(), 1);
+    in_volume(&agent, "dd if=/dev/zero of=large bs=1M count=230");
+    until("the local copy is deleted", copies, |count| *count == 0);
+    ctl(&agent, 0, "volume restore --force app_data");
+    assert_eq!(in_volume(&agent, "cat state"), "saved\n");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn database_does_not_wait_for_a_slow_repository() {
+    let _turn = serial_guard();
+    if skip() || images_missing(["postgres"]) {
+        return;
+    }
+    for file_system in ["ext4", "btrfs"] {
+        let lab = BackupLab::start(file_system, 16);
+        lab.back_up();
+        lab.limit_uplink();
+        let mut committed = 0;
+        let stall = lab.longest_stall(|| {
+            committed = lab.commits();
+            lab.back_up();
+        });
+        assert!(stall < Duration::from_secs(3) * timeout_multiplier(), "{stall:?}");
+        lab.query("truncate log");
+        ctl(&lab.agent, 0, "volume restore --force app_data");
+        assert!(lab.commits() >= committed);
+
+        // Uploading this file takes 15 seconds.
+        let random = lab.agent.dir().join("data/volumes/app_data/_data/random");
+        let head = Command::new("head").args(["-c15000000", "/dev/urandom"]).output().unwrap();
+        fs::write(random, head.stdout).unwrap();
+        lab.deploy("stop: true");
+        let start_time = || lab.query("select pg_postmaster_start_time()");
+        let before = start_time();
+        let restarted = scope(|scope| {
+            scope.spawn(|| lab.back_up());
+            until("the database has restarted", start_time, |now| *now != before);
+            Instant::now()
+        });
+        assert!(restarted.elapsed() > Duration::from_secs(5), "the upload ended first");
+    }
+}
