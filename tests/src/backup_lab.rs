@@ -33,8 +33,8 @@ impl BackupLab {
         let buckets = agent.dir().join("buckets");
         fs::create_dir_all(buckets.join("backups")).unwrap();
         let key = "--auth-key=key-id,key-value";
-        let server =
-            storage.start("rclone", &["serve", "s3", "--addr=:9000", key, buckets.to_str().unwrap()]);
+        let server = storage
+            .start("rclone", &["serve", "s3", "--addr=:9000", key, buckets.to_str().unwrap()]);
         until("rclone listens", || storage.run("ss", &["-ltn"]), |all| all.contains(":9000"));
         let lab = Self { _server: server, agent, storage, _switch: switch };
         lab.deploy("");
@@ -120,7 +120,8 @@ impl BackupLab {
         await_commits();
         self.agent.must(&["rm", "-f", "writer"]);
         let gaps = "select at - lag(at) over (order by at) as gap from log";
-        let longest = self.query(&format!("select extract(epoch from max(gap)) from ({gaps}) as gaps"));
+        let longest =
+            self.query(&format!("select extract(epoch from max(gap)) from ({gaps}) as gaps"));
         Duration::from_secs_f64(longest.parse().unwrap())
     }
 }

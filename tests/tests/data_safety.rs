@@ -2,8 +2,8 @@
 
 pub(crate) mod backups;
 mod bind_mounts;
-mod clones;
 mod capture;
+mod clones;
 mod lifecycle;
 pub(crate) mod moves;
 mod node_loss;

@@ -29,7 +29,8 @@ fn signal(pid: &str, signal: &str) {
 
 fn is_paused(agent: &Agent) -> bool {
     let groups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
-    let files = groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
+    let files =
+        groups.flat_map(|one| ["freezer.state", "cgroup.freeze"].map(|file| one.path().join(file)));
     files.flat_map(fs::read_to_string).any(|state| ["FROZEN", "1"].contains(&state.trim()))
 }
 
@@ -78,7 +79,10 @@ fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
         in_volume(&agent, fill);
         let tasks = agent.running("app");
         let warning = agent.expect_exit(0, &BACKUP).stderr;
-        assert!([reason, "inconsistent", "dump"].iter().all(|one| warning.contains(one)), "{warning}");
+        assert!(
+            [reason, "inconsistent", "dump"].iter().all(|one| warning.contains(one)),
+            "{warning}"
+        );
         assert_eq!(agent.running("app"), tasks);
     }
 }
