@@ -156,7 +156,7 @@ const INCLUDE: &[Attribute] = &[
 pub(crate) const EXTENSIONS: &[(&str, &str)] = &[
     ("x-shoal-affinity", "deploy.placement"),
     ("x-shoal-anti-affinity", "deploy.placement"),
-    ("x-shoal-backup", "a volume at the top level"),
+    ("x-shoal-backup", "a volume at the top level or a bind mount"),
     ("x-shoal-disposable", "a volume at the top level or a bind mount"),
     ("x-shoal-docker-socket", "the service itself"),
     ("x-shoal-env", "an entry of a service's secrets or configs"),

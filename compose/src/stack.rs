@@ -277,6 +277,7 @@ pub(crate) fn read(project: &Project, log: &mut Log) -> ConvertedStack {
     for volume in &mut volumes {
         volume.backup = backup::read(&names, &services, (&volume.key, &volume.name), log);
     }
+    volumes.extend(backup::read_paths(&names, &services, log));
     let (payloads, files) = secrets_configs::retain_used(
         &project.environments.root,
         secrets.into_iter().chain(configs),

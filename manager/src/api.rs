@@ -4,6 +4,7 @@
 mod alerts;
 mod audit;
 mod backup_checks;
+mod backup_policy;
 mod cluster;
 mod control;
 pub(crate) mod error;

@@ -1,6 +1,7 @@
 //! The public API: remote access, roles, watches and deploys from source.
 
 mod api_port;
+mod backup_policy;
 mod backup_secrets;
 mod built_images;
 mod deployer;

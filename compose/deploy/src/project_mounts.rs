@@ -4,6 +4,7 @@
 //! its service to that node, or copied into the stack. [`plan`] makes that choice. If that host
 //! is not a node, [`remote`] moves the paths that cannot be copied into volumes.
 
+mod backup;
 mod changes;
 mod merge;
 mod plan;
@@ -255,6 +256,7 @@ fn deliver(
         rewrite::apply(&mut stack.spec, &path, &record, files);
         delivered.push(record);
     }
+    backup::move_policies(stack, &delivered, &mut errors);
     if !errors.as_slice().is_empty() {
         return Err(DeployError::InvalidProject { errors });
     }

@@ -126,8 +126,10 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
         DataPolicy::read(&mut section, log).apply(&mut mount);
         // `project_bind_mounts` reads this key. Other host paths are never copied.
         section.ignore(&["x-shoal-live"]);
+        // Converted after all services, on which it depends.
+        section.ignore(&["x-shoal-backup"]);
     } else {
-        for key in DataPolicy::KEYS {
+        for key in DataPolicy::KEYS.into_iter().chain(["x-shoal-backup"]) {
             section.reject(key, "is only valid for a bind mount or a top-level volume", log);
         }
         section.reject("x-shoal-live", "is only valid for a bind mount", log);

@@ -293,6 +293,7 @@ const VOLUME: &[Attribute] = &[
             attr("subpath", Kind::Text),
         ]),
     ),
+    print_if_set("x-shoal-backup", super::top_level::BACKUP),
     attr("x-shoal-disposable", Kind::Bool),
     attr("x-shoal-live", Kind::Bool),
     attr("x-shoal-replicas", Kind::Choice(&["shared", "separate"])),

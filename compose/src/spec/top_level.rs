@@ -36,18 +36,23 @@ pub(super) const VOLUME: &[Attribute] = &[
     attr("external", Kind::Bool),
     attr("labels", LABELS),
     attr("name", Kind::Text),
-    print_if_set("x-shoal-backup", Kind::Record(BACKUP)),
+    print_if_set("x-shoal-backup", BACKUP),
     attr("x-shoal-disposable", Kind::Bool),
     attr("x-shoal-replicas", Kind::Choice(&["shared", "separate"])),
     attr("x-shoal-shared", Kind::Bool),
 ];
 
-const BACKUP: &[Attribute] = &[
+pub(super) const BACKUP: Kind = Kind::Either(&Kind::Bool, &Kind::Record(BACKUP_SETTINGS));
+
+const BACKUP_SETTINGS: &[Attribute] = &[
+    attr("check_schedule", Kind::Text),
     attr("credentials_secret", Kind::Text),
     print_if_set("dump", Kind::Named("command", &Kind::Record(BACKUP_DUMP))),
     attr("keep", Kind::Record(BACKUP_KEEP)),
-    required("password_secret", Kind::Text),
-    required("repository", Kind::Text),
+    print_if_set("load", Kind::Named("command", &Kind::Record(BACKUP_DUMP))),
+    attr("max_pause", Kind::Duration),
+    attr("password_secret", Kind::Text),
+    attr("repository", Kind::Text),
     attr("schedule", Kind::Text),
     print_if_set("stop", Kind::Bool),
     attr("time_zone", Kind::Text),

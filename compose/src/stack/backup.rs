@@ -1,13 +1,21 @@
-//! Converts `x-shoal-backup:` of a top-level volume. The managers validate the schedule and the
-//! repository's location.
+//! Converts `x-shoal-backup:` of a top-level volume or a bind mount. The managers validate the
+//! schedule and the repository's location, and fill the omitted keys from the cluster's policy.
 
+use std::collections::BTreeMap;
+
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
     BackupDump, BackupPolicy, BackupRepository, Mount, MountType, PayloadKind, StackService,
+    StackVolume,
 };
 
 use super::ProjectIndex;
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
+use crate::syntax_tree::{Node, Value};
+
+const KEY: &str = "x-shoal-backup";
 
 /// Returns the backup policy of the volume with the compose file key `key` and the name `volume`.
 pub(super) fn read(
@@ -16,50 +24,113 @@ pub(super) fn read(
     (key, volume): (&str, &str),
     log: &mut Log,
 ) -> Option<BackupPolicy> {
-    let node = names.project.root.get("volumes")?.get(key)?.get("x-shoal-backup")?;
-    node.as_map()?;
-    let path = format!("volumes.{key}.x-shoal-backup");
-    let mut section = Section::new(&path, node);
-    let mounts: Vec<_> = services
-        .iter()
-        .filter_map(|one| Some((one.name.as_str(), mount_of(one, volume)?)))
-        .collect();
+    let node = names.project.root.get("volumes")?.get(key)?.get(KEY)?;
+    convert(names, &mounts_of(services, volume), (&format!("volumes.{key}.{KEY}"), node), log)
+}
+
+/// Returns an entry for each source of a bind mount that has a backup policy.
+pub(super) fn read_paths(
+    names: &ProjectIndex<'_>,
+    services: &[StackService],
+    log: &mut Log,
+) -> Vec<StackVolume> {
+    let mut policies = BTreeMap::new();
+    for (key, service) in names.project.services() {
+        let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default();
+        for mount in mounts.iter().filter(|mount| mount.text_of("type") == Some("bind")) {
+            let Some((source, node)) = mount.text_of("source").zip(mount.get(KEY)) else {
+                continue;
+            };
+            let path = format!("services.{}.volumes.{KEY}", key.name);
+            let Some(policy) = convert(names, &mounts_of(services, source), (&path, node), log)
+            else {
+                continue;
+            };
+            if *policies.entry(source).or_insert_with(|| policy.clone()) != policy {
+                log.error(
+                    node.location,
+                    format!(
+                        "{path}: another mount of {source} has different settings; keep one of them"
+                    ),
+                );
+            }
+        }
+    }
+    let entries = policies.into_iter().map(|(source, policy)| StackVolume {
+        key: source.to_owned(),
+        name: source.to_owned(),
+        external: true,
+        backup: Some(policy),
+        ..StackVolume::default()
+    });
+    entries.collect()
+}
+
+/// Converts the value `node` at the key path `path`, for the data that `mounts` refer to.
+fn convert(
+    names: &ProjectIndex<'_>,
+    mounts: &[(&str, &Mount)],
+    (path, node): (&str, &Node),
+    log: &mut Log,
+) -> Option<BackupPolicy> {
+    match node.value {
+        Value::Bool(false) => {
+            return Some(BackupPolicy { disabled: true, ..BackupPolicy::default() });
+        }
+        Value::Bool(true) | Value::Map(_) => {}
+        _ => return None,
+    }
     if mounts.is_empty() {
+        let hint = match path.starts_with("volumes.project-") {
+            true => "; for a project directory, put the key on its bind mount",
+            false => "",
+        };
         log.warn(
             node.location,
-            format!("{path}: has no effect: no enabled service mounts the volume"),
+            format!("{path}: has no effect: no enabled service mounts the volume{hint}"),
         );
         return None;
     }
-    let has_options = |mount: &Mount| mount.volume.iter().any(|volume| !volume.options.is_empty());
-    if !mounts.iter().any(|(_, mount)| mount.is_node_local() && !has_options(mount)) {
+    if !mounts.iter().any(|(_, mount)| holds_data(mount)) {
         log.error(
             node.location,
-            format!("{path}: cannot back up a volume that is disposable or has driver_opts"),
+            format!("{path}: cannot back up disposable data, a tmpfs or a system path"),
         );
     }
-    if !section.has("dump") && !section.has("stop") {
-        let rule = "choose how to get a consistent backup: \"dump: COMMAND\", \"stop: true\", or \
-                    \"stop: false\" if the files can be copied while they are in use";
-        log.error(node.location, format!("{path}: {rule}"));
-    }
-    let secret = |key: &str| match names.payload(PayloadKind::Secret, key) {
-        Some(name) => Ok(name.to_owned()),
-        None => Err("expected the name of a secret that is declared under the top-level secrets"),
-    };
-    let repository = BackupRepository {
-        location: section.text("repository").unwrap_or_default(),
-        password_secret: section.parsed("password_secret", log, secret).unwrap_or_default(),
-        credentials_secret: section.parsed("credentials_secret", log, secret).unwrap_or_default(),
-    };
     let users: Vec<&str> = mounts.iter().map(|(service, _)| *service).collect();
+    Some(match node.as_map() {
+        Some(_) => settings(names, &users, Section::new(path, node), log),
+        None => BackupPolicy { pause: true, ..BackupPolicy::default() },
+    })
+}
+
+fn holds_data(mount: &Mount) -> bool {
+    let source = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+    let is_system = mount.r#type() == MountType::Bind && is_system_path(&mount.source);
+    !mount.disposable && !is_system && source.is_none_or(|source| source.kind != Kind::Memory)
+}
+
+fn settings(
+    names: &ProjectIndex<'_>,
+    users: &[&str],
+    mut section: Section<'_>,
+    log: &mut Log,
+) -> BackupPolicy {
+    let stop = section.flag("stop");
+    let dump = section.subsection("dump").map(|section| command(names, users, None, section, log));
     let mut policy = BackupPolicy {
-        repository: Some(repository),
+        repository: repository(names, &mut section, log),
         schedule: section.text("schedule").unwrap_or_default(),
+        check_schedule: section.text("check_schedule").unwrap_or_default(),
         time_zone: section.text("time_zone").unwrap_or_default(),
-        stop: section.flag("stop").unwrap_or(false),
-        dump: section.subsection("dump").map(|section| dump(names, &users, section, log)),
+        stop: stop.unwrap_or(false),
+        pause: stop.is_none() && dump.is_none(),
+        load: section
+            .subsection("load")
+            .map(|section| command(names, users, dump.as_ref(), section, log)),
+        dump,
         timeout: section.duration("timeout"),
+        max_pause: section.duration("max_pause"),
         ..BackupPolicy::default()
     };
     if let Some(mut keep) = section.subsection("keep") {
@@ -69,40 +140,71 @@ pub(super) fn read(
         }
     }
     section.finish(log);
-    Some(policy)
+    policy
 }
 
-fn mount_of<'a>(service: &'a StackService, volume: &str) -> Option<&'a Mount> {
-    let container = service.spec.as_ref()?.task.as_ref()?.container.as_ref()?;
-    container
-        .mounts
-        .iter()
-        .find(|mount| mount.r#type() == MountType::Volume && mount.source == volume)
+/// Returns the policy's own repository, or `None` to use the cluster's.
+fn repository(
+    names: &ProjectIndex<'_>,
+    section: &mut Section<'_>,
+    log: &mut Log,
+) -> Option<BackupRepository> {
+    let has_password = section.has("password_secret");
+    let secret = |key: &str| match names.payload(PayloadKind::Secret, key) {
+        Some(name) => Ok(name.to_owned()),
+        None => Err("expected the name of a secret that is declared under the top-level secrets"),
+    };
+    let repository = BackupRepository {
+        location: section.text("repository").unwrap_or_default(),
+        password_secret: section.parsed("password_secret", log, secret).unwrap_or_default(),
+        credentials_secret: section.parsed("credentials_secret", log, secret).unwrap_or_default(),
+        ..BackupRepository::default()
+    };
+    if repository == BackupRepository::default() {
+        return None;
+    }
+    if repository.location.is_empty() || !has_password {
+        let rule = "set both repository and password_secret, or omit the repository and its \
+                    secrets to use the cluster's backup policy";
+        log.error(section.location(), format!("{}: {rule}", section.path()));
+    }
+    Some(repository)
 }
 
-/// Converts `dump:`. `users` are the services that mount the volume.
-fn dump(
+/// Returns the services that mount the volume or host path `source`, each with its mount.
+fn mounts_of<'a>(services: &'a [StackService], source: &str) -> Vec<(&'a str, &'a Mount)> {
+    let mounts = services.iter().filter_map(|service| {
+        let container = service.spec.as_ref()?.task.as_ref()?.container.as_ref()?;
+        let mut mounts = container.mounts.iter().filter(|one| one.r#type() != MountType::Image);
+        Some((service.name.as_str(), mounts.find(|mount| mount.source == source)?))
+    });
+    mounts.collect()
+}
+
+/// Converts `dump:`, or `load:` with the defaults of its `dump`. `users` are the services that mount
+/// the volume.
+fn command(
     names: &ProjectIndex<'_>,
     users: &[&str],
+    dump: Option<&BackupDump>,
     mut section: Section<'_>,
     log: &mut Log,
 ) -> BackupDump {
-    let service = match (section.text("service"), users) {
-        (Some(service), _) if users.contains(&service.as_str()) => service,
-        (None, [only]) => (*only).to_owned(),
+    let service = match (section.text("service"), dump, users) {
+        (Some(service), ..) if users.contains(&service.as_str()) => names.qualified_name(&service),
+        (None, Some(dump), _) => dump.service.clone(),
+        (None, None, [only]) => names.qualified_name(only),
         _ => {
             let rule = format!("must name a service that mounts the volume: {}", users.join(", "));
             log.error(section.location(), format!("{}: {rule}", section.key_path("service")));
             String::new()
         }
     };
-    let dump = BackupDump {
-        service: names.qualified_name(&service),
-        command: section.texts("command"),
-        user: section.text("user").unwrap_or_default(),
-    };
+    let default_user = dump.filter(|dump| dump.service == service).map(|dump| dump.user.clone());
+    let user = section.text("user").or(default_user).unwrap_or_default();
+    let command = BackupDump { service, command: section.texts("command"), user };
     section.finish(log);
-    dump
+    command
 }
 
 #[cfg(test)]
@@ -112,11 +214,14 @@ mod tests {
     use crate::{LoadOptions, SourceFile, Stack, load_stack};
 
     fn load(settings: &str) -> Result<Stack, String> {
-        let text = format!(
+        load_text(format!(
             "services: {{db: {{image: db, volumes: ['data:/data']}}}}\n\
              secrets: {{key: {{file: key}}}}\n\
              volumes: {{data: {{x-shoal-backup: {{repository: /b, password_secret: key, {settings}}}}}}}"
-        );
+        ))
+    }
+
+    fn load_text(text: String) -> Result<Stack, String> {
         let options = LoadOptions {
             project_name: None,
             default_name: "shop",
@@ -141,10 +246,41 @@ mod tests {
         }
     }
 
+    fn load_bind(source: &str, value: &str) -> Result<Stack, String> {
+        let mount =
+            format!("{{type: bind, source: {source}, target: /d, x-shoal-backup: {value}}}");
+        load_text(format!("services: {{db: {{image: db, volumes: [{mount}]}}}}"))
+    }
+
+    #[test]
+    fn pauses_unless_dump_or_stop_is_given() {
+        for (value, expected) in [
+            ("true", (true, false)),
+            ("{}", (true, false)),
+            ("{max_pause: 5s}", (true, false)),
+            ("{stop: false}", (false, false)),
+            ("{dump: a}", (false, false)),
+            ("false", (false, true)),
+        ] {
+            let entry = load_bind("./up/", value).unwrap().spec.volumes.remove(0);
+            let policy = entry.backup.unwrap();
+            assert_eq!((entry.name.as_str(), policy.repository), ("/srv/shop/up", None));
+            assert_eq!((policy.pause, policy.disabled), expected, "{value}");
+        }
+        assert!(load_bind("/proc", "true").unwrap_err().contains("system path"));
+        assert!(load_bind("/srv", "{repository: /b}").unwrap_err().contains("set both"));
+    }
+
+    #[test]
+    fn load_runs_as_the_service_and_user_of_the_dump() {
+        let stack = load("dump: {command: pg_dumpall, user: postgres}, load: psql").unwrap();
+        let load = stack.spec.volumes[0].backup.clone().unwrap().load.unwrap();
+        assert_eq!([&load.service, &load.user, &load.command[0]], ["shop_db", "postgres", "psql"]);
+    }
+
     #[test]
     fn rejects_incomplete_policies() {
         for (settings, expected) in [
-            ("schedule: '@daily'", "choose how to get a consistent backup"),
             ("stop: true, credentials_secret: other", "expected the name of a secret"),
             ("dump: {service: web, command: a}", "mounts the volume: db"),
             ("stop: false, keep: {days: 1}", "days"),

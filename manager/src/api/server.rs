@@ -39,6 +39,7 @@ macro_rules! services {
 services! {
     alerts_server::AlertsServer,
     audit_server::AuditServer,
+    backup_policies_server::BackupPoliciesServer,
     configs_server::ConfigsServer,
     control_server::ControlServer,
     ingress_server::IngressServer,

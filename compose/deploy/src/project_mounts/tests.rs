@@ -180,3 +180,24 @@ fn data_in_use_is_left_behind_only_on_request() {
     assert_eq!(outcomes(&relocating, &same), ["any node"]);
     assert_eq!(outcomes(&relocating, &renamed), ["any node"]);
 }
+
+#[test]
+fn backup_policy_follows_a_project_path_to_its_data() {
+    let holders = |cluster: &Cluster<'_>, path: &str| {
+        let text = format!(
+            "services: {{s: {{image: i, volumes: ['./dir:/d', \
+             {{type: bind, source: {path}, target: /t, x-shoal-backup: false}}]}}}}"
+        );
+        let mut source = MemoryProject::new(&text);
+        source.files.extend([("/shop/dir/file", "")]);
+        let mut stack = crate::load(&source, None).unwrap();
+        deliver(&source, &mut stack, cluster).ok()?;
+        let volumes = stack.spec.volumes.into_iter().filter(|one| one.backup.is_some());
+        Some(volumes.map(|one| one.name).collect::<Vec<_>>())
+    };
+    let remote = Cluster { home: None, ..cluster() };
+    assert_eq!(holders(&cluster(), "./dir").unwrap(), ["/shop/dir"]);
+    assert_eq!(holders(&remote, "./dir").unwrap(), ["shop_project-dir"]);
+    assert_eq!(holders(&remote, "/srv/media").unwrap(), ["/srv/media"]);
+    assert_eq!(holders(&remote, "./dir/file"), None, "must not exclude all of ./dir");
+}

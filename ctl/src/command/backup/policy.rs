@@ -55,7 +55,10 @@ pub(crate) struct Set {
     /// Back up at the times of this cron expression (initially "0 3 * * *")
     #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
     schedule: Option<String>,
-    /// Time zone of the schedule (initially UTC)
+    /// Check the backups at the times of this cron expression (initially every seven days)
+    #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
+    check_schedule: Option<String>,
+    /// Time zone of the schedules (initially UTC)
     #[arg(long, value_name = "ZONE", value_parser = NonEmptyStringValueParser::new())]
     time_zone: Option<String>,
     /// Replace the retention rules, or keep "all" (initially last=3,daily=7,weekly=4,monthly=6)
@@ -91,6 +94,7 @@ impl Set {
                 .repository
                 .map(|location| BackupRepository { location, ..BackupRepository::default() }),
             schedule: self.schedule.unwrap_or_default(),
+            check_schedule: self.check_schedule.unwrap_or_default(),
             time_zone: self.time_zone.unwrap_or_default(),
             keep: rules.collect::<anyhow::Result<_>>()?,
             max_pause: self.max_pause,
@@ -170,6 +174,9 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
             policy.keep.iter().map(|(rule, count)| format!("{rule}={count}")).collect();
         rows.push(("Repository:", location(policy).to_owned()));
         rows.push(("Schedule:", format!("{} ({zone})", policy.schedule)));
+        if !policy.check_schedule.is_empty() {
+            rows.push(("Checks:", format!("{} ({zone})", policy.check_schedule)));
+        }
         rows.push(("Keep:", if rules.is_empty() { "all".to_owned() } else { rules.join(",") }));
         for (label, limit) in [("Max pause:", policy.max_pause), ("Timeout:", policy.timeout)] {
             rows.extend(limit.map(|limit| (label, format!("{:?}", std_duration(&limit)))));

@@ -12,7 +12,11 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("AddressPair", "address address6"),
     ("Affinity", "service topology anti preferred"),
     ("BackupDump", "service command user"),
-    ("BackupPolicy", "repository schedule time_zone keep stop dump timeout"),
+    (
+        "BackupPolicy",
+        "repository schedule time_zone keep stop dump timeout pause max_pause load disabled \
+         check_schedule",
+    ),
     ("BackupRepository", "location password_secret credentials_secret"),
     ("BlockIo", "weight"),
     ("BuildContext", "directory sent url image listed"),

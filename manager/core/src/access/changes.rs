@@ -33,6 +33,7 @@ impl Policy<'_> {
                 Object::Service(service) => self.check_service_write(service)?,
                 Object::Network(network) => self.check_network_write(network)?,
                 Object::Payload(payload) => self.check_payload_write(payload)?,
+                Object::Volume(volume) => self.check_restore(volume)?,
                 _ => {}
             }
         }
@@ -138,10 +139,11 @@ impl Policy<'_> {
         self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
         let old = self.store.stack(stack.id).map_or(&[][..], |old| &old.spec.volumes);
         stack.spec.volumes.iter().try_for_each(|volume| {
-            // Keeping a backup policy needs no grant, but changing it does.
+            // Keeping a backup policy needs no grant, but changing it does. A clone's is inactive.
             let is_kept =
                 old.iter().any(|old| old.name == volume.name && old.backup == volume.backup);
-            let backup = volume.backup.clone().filter(|_| !is_kept);
+            let backup =
+                volume.backup.clone().filter(|_| !is_kept && stack.spec.clone_origin.is_none());
             self.check_declared_volume(&StackVolume { backup, ..volume.clone() })
         })
     }

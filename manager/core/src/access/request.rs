@@ -269,12 +269,4 @@ impl Policy<'_> {
         }
         Ok(true)
     }
-
-    fn check_backup_source(&self, source: &v1::BackupSource) -> Result<(), Denied> {
-        match lookup::volume(self.store, &source.volume) {
-            Ok(volume) => self.check_volume(&volume.name)?,
-            Err(_) => self.check_volume(source.volume.split('@').next().unwrap_or_default())?,
-        }
-        self.check_repository(source.repository.as_ref())
-    }
 }

@@ -1,5 +1,6 @@
 //! Tests of the limits of deployers and viewers.
 
+mod backups;
 mod ownership;
 mod quota;
 

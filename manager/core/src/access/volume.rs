@@ -6,13 +6,16 @@
 
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
-    BackupRepository, Mount, MountType, PayloadKind, StackVolume, VolumeOptions,
+    BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackVolume,
+    VolumeOperationKind, VolumeOptions,
 };
 
 use super::{Denied, GrantKind, Policy};
+use crate::lookup;
 use crate::name::has_stack_prefix;
-use crate::store::{Object, Service};
+use crate::store::{Object, Service, Volume};
 use crate::volume::mounts;
+use crate::volume_operation::backup::policy;
 
 impl Policy<'_> {
     pub(super) fn check_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
@@ -38,12 +41,57 @@ impl Policy<'_> {
     pub(super) fn check_declared_volume(&self, volume: &StackVolume) -> Result<(), Denied> {
         self.check_volume_options(volume.options.as_ref())?;
         // This template is checked for each service that mounts the volume.
-        if !volume.name.starts_with("{{.Service.Name}}") || volume.backup.is_some() {
+        let is_template = volume.name.starts_with("{{.Service.Name}}");
+        if !volume.is_path() && (!is_template || volume.backup.is_some()) {
             self.check_volume(&volume.name)?;
         }
         let Some(backup) = &volume.backup else { return Ok(()) };
-        self.check_repository(backup.repository.as_ref())?;
-        self.check_entered(backup.dump.iter().map(|dump| dump.service.as_str()).collect())
+        if volume.is_path() {
+            self.require_grant(GrantKind::Bind, &volume.name, "a bind mount")?;
+        }
+        match &backup.repository {
+            Some(repository) => self.check_repository(Some(repository))?,
+            None => self.require_cluster_backups("x-shoal-backup")?,
+        }
+        let commands = backup.dump.iter().chain(&backup.load);
+        self.check_entered(commands.map(|command| command.service.as_str()).collect())
+    }
+
+    /// Requires the grant for the location of the cluster's policy. Before there is one, the
+    /// request would affect whichever location an admin chooses later.
+    fn require_cluster_backups(&self, subject: &str) -> Result<(), Denied> {
+        let current = policy::config(self.store).and_then(|config| config.repositories.last());
+        self.require_grant(GrantKind::Backup, current.map_or("*", |one| &one.location), subject)
+    }
+
+    /// Checks that the user may read the backups that `source` selects.
+    pub(super) fn check_backup_source(&self, source: &BackupSource) -> Result<(), Denied> {
+        if let Ok(volume) = lookup::volume(self.store, &source.volume) {
+            self.check_volume(&volume.name)?;
+        } else {
+            let name = source.volume.split('@').next().unwrap_or_default();
+            self.check_volume(name)?;
+            // Nothing shows who owned a volume that no longer exists.
+            let found = policy::for_restore(self.store, name, None, source.repository.as_ref());
+            if found.is_ok_and(|one| one.repository.is_some_and(|one| !one.key_name.is_empty())) {
+                self.require_cluster_backups(&format!(
+                    "reading the backups of removed volume {name}"
+                ))?;
+            }
+        }
+        self.check_repository(source.repository.as_ref())
+    }
+
+    /// Rejects the start of a restore that writes outside the agent's data directory.
+    pub(super) fn check_restore(&self, volume: &Volume) -> Result<(), Denied> {
+        let old = self.store.volume(volume.id).and_then(|old| old.running_operation());
+        let starts = volume.running_operation().is_some_and(|new| {
+            new.kind() == VolumeOperationKind::Restore && old.is_none_or(|old| old.id != new.id)
+        });
+        match starts && policy::needs_admin(self.store, volume) {
+            true => Err(Denied::Admin { subject: format!("restoring {volume}") }),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn check_repository(

@@ -1,4 +1,4 @@
-//! Keeps deploys and rollbacks from undoing a secret rotation or a backup policy by accident.
+//! Keeps deploys and rollbacks from undoing a secret rotation by accident.
 
 use std::sync::Arc;
 
@@ -111,22 +111,4 @@ pub(super) fn keep_service_secrets(
     names.sort();
     names.dedup();
     names
-}
-
-/// Returns a warning for each backup policy or schedule of `old` that `new` lacks.
-pub(super) fn backup_warnings(old: &StackSpec, new: &StackSpec) -> Vec<String> {
-    let warnings = old.volumes.iter().filter_map(|volume| {
-        let (name, before) = (&volume.name, volume.backup.as_ref()?);
-        let same = new.volumes.iter().filter(|one| one.name == *name);
-        let part = match same.flat_map(|one| &one.backup).next() {
-            None => "policy",
-            Some(now) if now.schedule.is_empty() && !before.schedule.is_empty() => "schedule",
-            Some(_) => return None,
-        };
-        Some(format!(
-            "this deploy removes the backup {part} of volume {name}, so its backups stop; restore \
-             x-shoal-backup to resume them"
-        ))
-    });
-    warnings.collect()
 }

@@ -29,7 +29,7 @@ impl DeployError {
             Some(format!("{kind}s/{}", found.key))
         };
         let volume = |name: &str| {
-            let found = stack.volumes.iter().find(|one| one.name == name)?;
+            let found = stack.volumes.iter().find(|one| one.name == name && !one.is_path())?;
             Some(format!("volumes/{}", found.key))
         };
         match self {

@@ -80,8 +80,7 @@ pub fn deploy_stack(
     let mut pass = StackPass { store, spec: &spec, stack, to_remove, context, changes };
     let mut warnings = semantics::change_warnings(store, &spec);
     warnings.extend(super::traefik::placement_warning(store, &spec));
-    warnings
-        .extend(old.iter().flat_map(|old| super::protections::backup_warnings(&old.spec, &spec)));
+    warnings.extend(backup::policy::deploy_warnings(store, &spec));
     let networks = pass.networks(&mut warnings)?;
     let payloads = pass.payloads()?;
     let mut deployed = pass.services(&networks, &payloads)?;

@@ -11,7 +11,7 @@ use crate::volume::mounts;
 /// Returns the first external volume that exists on no node.
 #[must_use]
 pub fn missing_volume<'a>(store: &Store, spec: &'a StackSpec) -> Option<&'a StackVolume> {
-    let mut external = spec.volumes.iter().filter(|volume| volume.external);
+    let mut external = spec.volumes.iter().filter(|volume| volume.external && !volume.is_path());
     // Templated names differ per task and cannot be checked here.
     external.find(|volume| !volume.name.contains("{{") && holder(store, &volume.name).is_none())
 }

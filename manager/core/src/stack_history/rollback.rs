@@ -201,6 +201,14 @@ fn keep_backup_policies(
     after_failure: bool,
 ) -> Vec<String> {
     let mut notes = Vec::new();
+    // A bind mount has an entry only while it has a policy.
+    spec.volumes.retain(|old| {
+        let tasks = current.services.iter().flat_map(|one| &one.spec).flat_map(|one| &one.task);
+        after_failure
+            || !old.is_path()
+            || current.volumes.iter().any(|one| one.name == old.name)
+            || tasks.flat_map(crate::volume::mounts::of_task).all(|mount| mount.source != old.name)
+    });
     // A policy that a failed deploy has removed comes back.
     for volume in current.volumes.iter().filter(|one| one.backup.is_some() || !after_failure) {
         let name = &volume.name;

@@ -6,11 +6,12 @@ mod coverage;
 mod repository;
 mod storage;
 mod validate;
+mod warnings;
 
 use std::sync::Arc;
 
 use shoal_proto::v1::{self, BackupPolicy, BackupRepository};
-use shoal_proto::volume::describe;
+use shoal_proto::volume::{describe, file_name};
 
 pub use cluster::{PolicyUpdate, cluster_policy, config, use_repository};
 pub use coverage::coverage;
@@ -18,6 +19,7 @@ pub use repository::{cluster_repository, keyed_repository, repository_name, secr
 pub use storage::{Exclusion, needs_admin};
 pub(crate) use validate::check_stack;
 pub use validate::{PolicyError, check_location};
+pub(crate) use warnings::deploy_warnings;
 
 use crate::cron_schedule::{Schedule, ScheduleError};
 use crate::store::{Stack, Store, Volume};
@@ -110,7 +112,7 @@ pub fn for_restore(
     if let Some(cluster) = cluster_policy(store) {
         inherit(&mut policy, cluster);
     }
-    let directory = volume.map_or_else(|| name.to_owned(), repository_name);
+    let directory = volume.map_or_else(|| file_name(name), repository_name);
     policy.repository = Some(match &policy.repository {
         Some(parent) => repository::below(store, parent, &directory)?,
         None => repository::of_volume(store, &directory)
@@ -131,6 +133,9 @@ fn inherit(policy: &mut BackupPolicy, cluster: &BackupPolicy) {
     }
     if shares_repository && policy.keep.is_empty() {
         policy.keep.clone_from(&cluster.keep);
+    }
+    if policy.check_schedule.is_empty() {
+        policy.check_schedule.clone_from(&cluster.check_schedule);
     }
     policy.timeout = policy.timeout.or(cluster.timeout);
     policy.max_pause = policy.max_pause.or(cluster.max_pause);

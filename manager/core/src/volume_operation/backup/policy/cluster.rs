@@ -136,7 +136,7 @@ fn merge(
     let has_method = policy.stop || policy.pause || policy.dump.is_some() || policy.load.is_some();
     if has_method || policy.disabled || secrets != BackupRepository::default() {
         return Err(PolicyError::Invalid(
-            "the cluster's policy can only have a location, schedule, time_zone, keep, timeout \
+            "the cluster's policy can only have a location, schedules, time_zone, keep, timeout \
              and max_pause; set other keys with x-shoal-backup",
         ));
     }

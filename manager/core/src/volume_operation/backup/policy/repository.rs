@@ -1,31 +1,15 @@
 //! Names the restic repositories and provides their secrets.
 
-use shoal_proto::stable_hash;
 use shoal_proto::v1::{BackupRepository, BackupSecrets, PayloadKind};
 use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
 
 use super::{PolicyError, config, validate};
 use crate::store::{Store, Volume};
 
-/// Maximum number of characters of a file name that appear in the name of its repository.
-const MAX_FILE_NAME_LEN: usize = 40;
-
 /// Returns the directory name of a volume's repository. It does not change when the data moves.
-///
-/// Services can have different data at one host path on different nodes, so the name of a path
-/// includes its first user. It starts with an underscore, which no volume name does.
 #[must_use]
 pub fn repository_name(volume: &Volume) -> String {
-    let name = if volume.is_path() {
-        let file = volume.name.rsplit('/').next().unwrap_or_default().chars();
-        let file: String =
-            file.filter(char::is_ascii_alphanumeric).take(MAX_FILE_NAME_LEN).collect();
-        let service = volume.users.first().map_or("", |user| user.service.as_str());
-        let slot = volume.slot.filter(|slot| slot.0 > 1).map(|slot| format!(".slot{slot}"));
-        format!("_{service}.{file}-{:016x}{}", stable_hash(&volume.name), slot.unwrap_or_default())
-    } else {
-        volume.name.clone()
-    };
+    let name = volume.backup_name();
     match volume.per_node {
         true => format!("{name}@{}", volume.node_name.replace('/', "_")),
         false => name,

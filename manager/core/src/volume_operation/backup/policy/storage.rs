@@ -50,6 +50,8 @@ pub fn needs_admin(store: &Store, volume: &Volume) -> bool {
     let mut copies =
         store.copies(&volume.name).filter(|(node, _)| volume.node.is_none_or(|id| id == node.id));
     volume.is_path()
+        || volume.storage.shared
+        || !volume.storage.options.is_empty()
         || copies.any(|(_, copy)| copy.external_storage)
         || mounts_of(store, volume).any(|(_, mount)| is_external(mount))
 }

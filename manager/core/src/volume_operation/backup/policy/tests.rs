@@ -1,1 +1,224 @@
 //! Tests of the effective policy, the recovery keys and the coverage.
+
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::v1::{
+    Mount, MountType, SetBackupPolicyRequest, StackSpec, StackVolume, VolumeState,
+};
+use shoal_proto::volume::recovery_key::RecoveryKey;
+
+use super::*;
+use crate::testing::{Cluster, node, service, stack, stack_spec, task_spec_of};
+use crate::{secrets_configs, store};
+
+const BUCKET: &str = "s3:host/bucket";
+
+fn at(location: &str) -> SetBackupPolicyRequest {
+    let repository = Some(BackupRepository { location: location.into(), ..Default::default() });
+    let policy = Some(BackupPolicy { repository, ..Default::default() });
+    SetBackupPolicyRequest { policy, default_credentials: location.into(), ..Default::default() }
+}
+
+/// Applies `request`, offering the key number `new_key`.
+fn set(
+    cluster: &mut Cluster,
+    request: &SetBackupPolicyRequest,
+    new_key: u8,
+) -> Result<(), PolicyError> {
+    let update = PolicyUpdate::new(&cluster.store, request, &key(new_key), cluster.now)?;
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    cluster.with(|_, context| update.apply(&mut object.state, context));
+    cluster.put(object);
+    Ok(())
+}
+
+fn key(number: u8) -> RecoveryKey {
+    RecoveryKey::from_random([number; 32])
+}
+
+fn mount(source: &str) -> Mount {
+    let kind = if source.starts_with('/') { MountType::Bind } else { MountType::Volume };
+    Mount {
+        r#type: kind.into(),
+        source: source.into(),
+        target: format!("/m/{source}"),
+        ..Mount::default()
+    }
+}
+
+fn with_options(source: &str, [kind, flags, device]: [&str; 3]) -> Mount {
+    let options = [("type", kind), ("o", flags), ("device", device)];
+    let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    Mount { volume: Some(v1::VolumeOptions { options, ..Default::default() }), ..mount(source) }
+}
+
+/// Returns a cluster with a policy, whose stack number 1 has written to `mounts`.
+fn cluster(mounts: &[Mount]) -> Cluster {
+    let (mut cluster, mut host, mut db) = (Cluster::default(), node(1), service(1, "s1_db", 1));
+    let state = v1::ClusterState { protocol: PROTOCOL_VERSION, ..Default::default() };
+    cluster.put(store::Cluster { meta: store::Meta::default(), state });
+    host.description.protocol = PROTOCOL_VERSION;
+    cluster.put(host);
+    cluster.put(stack(1, "s1"));
+    db.stack = Some(stack(1, "s1").id);
+    task_spec_of(&mut db).container.get_or_insert_default().mounts = mounts.to_vec();
+    cluster.put(db);
+    cluster.commit(|_, context, changes| {
+        for mount in mounts.iter().filter(|mount| mount.is_node_local()) {
+            let mut volume = Volume::new(&mount.source, context);
+            volume.relocate(&node(1), volume.copy_id.clone(), VolumeState::Ready);
+            volume.add_user("s1_db", None, &mount.target);
+            changes.create(context, volume);
+        }
+    });
+    set(&mut cluster, &at(BUCKET), 1).unwrap();
+    cluster
+}
+
+fn spec(number: u128, name: &str, policy: BackupPolicy) -> StackSpec {
+    let volumes =
+        vec![StackVolume { name: name.into(), backup: Some(policy), ..Default::default() }];
+    StackSpec { volumes, ..stack_spec(&format!("s{number}"), &[]) }
+}
+
+fn declare(cluster: &mut Cluster, number: u128, name: &str, policy: BackupPolicy) {
+    cluster.put(Stack { spec: Arc::new(spec(number, name, policy)), ..stack(number, "") });
+}
+
+fn policy_of(cluster: &Cluster, name: &str) -> Result<BackupPolicy, PolicyError> {
+    effective(&cluster.store, cluster.store.volumes_named(name).next().unwrap(), None)
+}
+
+fn gaps(cluster: &Cluster) -> Vec<String> {
+    coverage(&cluster.store).gaps.into_iter().map(|gap| gap.subject).collect()
+}
+
+#[test]
+fn covers_local_data_and_names_the_rest() {
+    let mut cluster = cluster(&[
+        mount("data"),
+        Mount { node_id: node(1).id.to_string(), ..mount("/shop/up") },
+        mount("/srv/media"),
+        mount("/etc/localtime"),
+        with_options("disk", ["none", "bind", "/srv/disk"]),
+        with_options("nfs", ["nfs", "addr=10.0.0.1", ":/export"]),
+        with_options("memory", ["tmpfs", "size=1m", "tmpfs"]),
+    ]);
+    assert_eq!((covered(&cluster.store).len(), coverage(&cluster.store).covered), (2, 2));
+    assert_eq!(gaps(&cluster), ["path /srv/media on node node-1", "volume disk", "volume nfs"]);
+    for name in ["/srv/media", "disk"] {
+        declare(&mut cluster, 1, name, BackupPolicy::default());
+        assert!(policy_of(&cluster, name).is_ok() && gaps(&cluster).len() == 2, "{name}");
+    }
+    declare(&mut cluster, 2, "/srv/media", BackupPolicy::default());
+    assert!(policy_of(&cluster, "/srv/media").is_err(), "stack 2 does not mount the path");
+}
+
+#[test]
+fn names_outdated_nodes_anonymous_volumes_and_a_local_repository() {
+    use crate::testing::{placed, task};
+
+    let (mut cluster, mut old) = (cluster(&[mount("data")]), node(1));
+    old.description.protocol = 9;
+    cluster.put(old);
+    let mut running = placed(task(1, &service(1, "s1_db", 1), 1), 1, v1::TaskState::Running);
+    running.status.anonymous_volumes = vec!["0123".into()];
+    cluster.put(running);
+    set(&mut cluster, &at("/backups"), 2).unwrap();
+    assert_eq!(
+        gaps(&cluster),
+        ["loss of a node", "anonymous volumes of service s1_db", "volume data"]
+    );
+}
+
+#[test]
+fn overrides_apply_key_by_key_but_retention_stays_in_its_repository() {
+    let mut cluster = cluster(&[mount("data")]);
+    let default = policy_of(&cluster, "data").unwrap();
+    assert!(default.pause && default.keep.contains_key("last"));
+    declare(
+        &mut cluster,
+        1,
+        "data",
+        BackupPolicy { schedule: "@hourly".into(), ..Default::default() },
+    );
+    let expected = BackupPolicy { schedule: "@hourly".into(), pause: false, ..default.clone() };
+    assert_eq!(policy_of(&cluster, "data"), Ok(expected));
+
+    let opt_out = BackupPolicy { disabled: true, ..Default::default() };
+    let warnings = deploy_warnings(&cluster.store, &spec(1, "data", opt_out.clone()));
+    assert_eq!(warnings, ["this deploy stops the backups of volume data"]);
+    declare(&mut cluster, 1, "data", opt_out);
+    assert_eq!(gaps(&cluster), ["volume data"]);
+    assert_eq!(for_restore(&cluster.store, "data", None, None), Ok(default));
+
+    cluster.commit(|store, context, changes| {
+        let secret = v1::PayloadSpec { name: "key".into(), ..Default::default() };
+        secrets_configs::create(store, secret, b"password", context, changes).unwrap();
+    });
+    let own = BackupRepository {
+        location: "/own".into(),
+        password_secret: "key".into(),
+        ..Default::default()
+    };
+    declare(&mut cluster, 1, "data", BackupPolicy { repository: Some(own), ..Default::default() });
+    let own = policy_of(&cluster, "data").unwrap();
+    assert!(own.keep.is_empty() && own.repository.unwrap().location == "/own/data");
+}
+
+#[test]
+fn changing_the_location_or_the_key_keeps_earlier_backups_readable() {
+    let mut cluster = cluster(&[mount("data")]);
+    let repository = |cluster: &Cluster| policy_of(cluster, "data").unwrap().repository.unwrap();
+    let mut used = vec![(repository(&cluster), 1, BUCKET)];
+    set(&mut cluster, &at("s3:host/second"), 2).unwrap();
+    used.push((repository(&cluster), 1, "s3:host/second"));
+    let adopt =
+        SetBackupPolicyRequest { recovery_key: key(3).expose().into(), ..at("s3:host/third") };
+    set(&mut cluster, &adopt, 4).unwrap();
+    used.push((repository(&cluster), 3, "s3:host/third"));
+    set(&mut cluster, &at("s3:host/bucket/"), 5).unwrap();
+    assert_eq!(repository(&cluster), used[0].0);
+    for (repository, number, credentials) in used {
+        let secrets = secrets(&cluster.store, &repository);
+        assert_eq!(secrets.password, key(number).password("_volumes/data").as_bytes());
+        assert_eq!(secrets.credentials, credentials.as_bytes());
+    }
+}
+
+#[test]
+fn clients_cannot_select_a_derived_password() {
+    let cluster = cluster(&[]);
+    let repository = cluster_repository(&cluster.store);
+    let found = for_restore(&cluster.store, "data", None, repository.as_ref());
+    assert!(matches!(found, Err(PolicyError::Invalid(_))));
+    let spec = spec(1, "data", BackupPolicy { repository, ..Default::default() });
+    assert!(matches!(
+        check_stack(&cluster.store, &spec, cluster.now),
+        Err((_, PolicyError::Invalid(_)))
+    ));
+}
+
+#[test]
+fn rejects_invalid_settings_and_outdated_managers() {
+    let mut cluster = cluster(&[]);
+    let edits: [fn(&mut BackupPolicy); 6] = [
+        |policy| policy.schedule = "nightly".into(),
+        |policy| policy.check_schedule = "0 0 30 2 *".into(),
+        |policy| policy.time_zone = "Mars/Olympus".into(),
+        |policy| policy.keep = [("days".into(), 1)].into(),
+        |policy| policy.max_pause = Some(Default::default()),
+        |policy| policy.stop = true,
+    ];
+    for edit in edits {
+        let mut request = at(BUCKET);
+        edit(request.policy.get_or_insert_default());
+        assert!(set(&mut cluster, &request, 2).is_err(), "{request:?}");
+    }
+    let state = v1::ClusterState { protocol: 9, ..Default::default() };
+    cluster.put(store::Cluster { meta: store::Meta::default(), state });
+    assert_eq!(set(&mut cluster, &at(BUCKET), 2), Err(PolicyError::OutdatedManagers));
+    assert!(
+        check_stack(&cluster.store, &spec(1, "data", BackupPolicy::default()), cluster.now)
+            .is_err()
+    );
+}

@@ -81,8 +81,11 @@ fn check_declared(
     now: SystemTime,
 ) -> Result<(), PolicyError> {
     let Some(policy) = &volume.backup else { return Ok(()) };
-    let has_new_keys =
-        policy.pause || policy.disabled || policy.max_pause.is_some() || policy.load.is_some();
+    let has_new_keys = policy.pause
+        || policy.disabled
+        || policy.max_pause.is_some()
+        || policy.load.is_some()
+        || !policy.check_schedule.is_empty();
     if has_new_keys || policy.repository.is_none() || volume.is_path() {
         require_upgrade(store)?;
     }
@@ -109,8 +112,12 @@ pub(super) fn require_upgrade(store: &Store) -> Result<(), PolicyError> {
 }
 
 pub(super) fn check(policy: &BackupPolicy, now: SystemTime) -> Result<(), PolicyError> {
-    if let Some(schedule) = schedule(policy)? {
-        schedule.check(now)?;
+    for cron in [&policy.schedule, &policy.check_schedule] {
+        if let Some(schedule) =
+            schedule(&BackupPolicy { schedule: cron.clone(), ..policy.clone() })?
+        {
+            schedule.check(now)?;
+        }
     }
     for (rule, count) in &policy.keep {
         if *count == 0 || !KEEP_RULES.contains(&rule.as_str()) {

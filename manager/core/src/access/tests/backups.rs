@@ -1,0 +1,68 @@
+//! Tests of what a deployer may do with the cluster's backups.
+
+use shoal_proto::PROTOCOL_VERSION;
+use shoal_proto::volume::recovery_key::RecoveryKey;
+
+use super::ownership::cluster_at;
+use super::*;
+use crate::store::Volume;
+use crate::volume_operation::backup::policy::use_repository;
+
+fn cluster() -> Cluster {
+    let mut cluster = cluster_at(PROTOCOL_VERSION);
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    use_repository(&mut object.state, "/backups", Vec::new(), &RecoveryKey::from_random([1; 32]));
+    cluster.put(object);
+    cluster
+}
+
+#[test]
+fn overriding_the_cluster_policy_needs_the_grant() {
+    let mut spec = with_volume("a", "a_data");
+    assert_eq!(try_deploy(&mut cluster(), &spec, &[]), "ok");
+    for disabled in [true, false] {
+        spec.volumes[0].backup = Some(v1::BackupPolicy { disabled, ..Default::default() });
+        assert_needs(&mut cluster(), &spec, "backup=/backups");
+        assert_needs(&mut cluster_at(PROTOCOL_VERSION), &spec, "backup=*");
+    }
+    (spec.volumes[0].name, spec.volumes[0].external) = ("/srv/other".into(), true);
+    assert_eq!(try_deploy(&mut cluster(), &spec, &["backup=*"]), "bind=/srv/other");
+}
+
+#[test]
+fn load_command_cannot_run_as_a_foreign_service() {
+    let (mut cluster, mut spec) = (cluster(), with_volume("a", "a_data"));
+    deploy_as_admin(&mut cluster, stack_spec("b", &["db"]));
+    let load = v1::BackupDump {
+        service: "b_db".into(),
+        command: vec!["env".into()],
+        ..Default::default()
+    };
+    spec.volumes[0].backup = Some(v1::BackupPolicy { load: Some(load), ..Default::default() });
+    assert_eq!(try_deploy(&mut cluster, &spec, &["backup=*"]), "denied");
+}
+
+#[test]
+fn backups_of_a_removed_volume_need_the_grant() {
+    let source = v1::BackupSource { volume: "a_b_data".into(), ..Default::default() };
+    let checked = Policy::new(&cluster().store, &deployer(&[])).check_backup_source(&source);
+    assert_eq!(verdict(checked), "backup=/backups");
+}
+
+#[test]
+fn only_an_admin_restores_host_paths_and_network_volumes() {
+    for (name, shared, expected) in
+        [("a_data", false, "ok"), ("a_nfs", true, "denied"), ("/srv/a", false, "denied")]
+    {
+        let (verdict, _) = cluster().propose(|store, context, changes| {
+            let mut volume = Volume::new(name, context);
+            volume.storage.shared = shared;
+            let operation = volume.operation.insert(v1::VolumeOperation::default());
+            operation.set_kind(v1::VolumeOperationKind::Restore);
+            operation.set_phase(v1::VolumePhase::Online);
+            changes.create(context, volume);
+            authorize(store, &["host", "backup=*"], changes)
+        });
+        assert_eq!(verdict, expected, "{name}");
+    }
+}

@@ -1,0 +1,187 @@
+//! The `BackupPolicies` service: the cluster's backup policy and its recovery key.
+
+use std::time::SystemTime;
+
+use shoal_core::lookup::{self, LookupError};
+use shoal_core::store::Store;
+use shoal_core::volume_operation::backup::policy::{self, PolicyError, PolicyUpdate};
+use shoal_core::volume_operation::backup::run;
+use shoal_proto::v1::backup_policies_server::BackupPolicies;
+use shoal_proto::v1::{self, BackupSecrets};
+use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey, VOLUME_REPOSITORIES};
+use shoal_seal::DataKey;
+use tonic::{Request, Response, Status};
+
+use super::Api;
+use super::cluster::cluster;
+use super::error::not_found;
+
+/// The `statfs(2)` types of NFS, CIFS, SMB2, Ceph, 9P, GFS2, OCFS2, Lustre and FUSE.
+const NETWORK_FILESYSTEMS: [u32; 9] = [
+    0x6969,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x0102_1997,
+    0x0116_1970,
+    0x7461_636f,
+    0x0bd0_0bd0,
+    0x6573_5546,
+];
+
+#[tonic::async_trait]
+impl BackupPolicies for Api {
+    async fn set_backup_policy(
+        &self,
+        request: Request<v1::SetBackupPolicyRequest>,
+    ) -> Result<Response<v1::SetBackupPolicyResponse>, Status> {
+        let before = self.store().await?;
+        before.check_not_paused().map_err(refused)?;
+        let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
+        let mut update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now())
+            .map_err(to_status)?;
+        let is_empty = self.test_location(&update).await?;
+        update.network_directory = is_network_directory(update.location.clone()).await;
+        let ((), store) = self
+            .change(|store, context, changes| {
+                if policy::config(store) != policy::config(&before) {
+                    return Err(refused(
+                        "another request has changed the backup policy; try again",
+                    ));
+                }
+                let mut cluster = cluster(store)?.clone();
+                update.apply(&mut cluster.state, context);
+                changes.update(context, cluster);
+                Ok(())
+            })
+            .await?;
+        // From here on, an error would withhold the key.
+        let mut response = v1::SetBackupPolicyResponse {
+            coverage: Some(policy::coverage(&store)),
+            ..Default::default()
+        };
+        if update.key == new_key {
+            new_key.expose().clone_into(&mut response.recovery_key);
+        }
+        // In a location with backups, the user may want to restore first.
+        if is_empty {
+            let started = self.change(|store, context, changes| {
+                run::start(store, "", context, changes).map_err(refused)
+            });
+            match started.await {
+                Ok(_) => response.started = true,
+                Err(status) => response
+                    .warnings
+                    .push(format!("cannot start the first backup: {}", status.message())),
+            }
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn get_backup_policy(
+        &self,
+        request: Request<v1::GetBackupPolicyRequest>,
+    ) -> Result<Response<v1::BackupCoverage>, Status> {
+        Ok(Response::new(policy::coverage(&self.store_for(&request).await?)))
+    }
+
+    async fn remove_backup_policy(
+        &self,
+        _: Request<v1::RemoveBackupPolicyRequest>,
+    ) -> Result<Response<v1::RemoveBackupPolicyResponse>, Status> {
+        self.change_cluster(|_, state| {
+            let removed = state.backup.as_mut().and_then(|config| config.policy.take());
+            removed.ok_or_else(|| Status::not_found("the cluster has no backup policy"))
+        })
+        .await?;
+        Ok(Response::new(v1::RemoveBackupPolicyResponse {}))
+    }
+
+    async fn get_backup_key(
+        &self,
+        request: Request<v1::GetBackupKeyRequest>,
+    ) -> Result<Response<v1::GetBackupKeyResponse>, Status> {
+        find_key(&self.store().await?, request.get_ref()).map(Response::new)
+    }
+}
+
+impl Api {
+    /// Checks that the location is reachable and has no other key. Returns whether it is empty.
+    async fn test_location(&self, update: &PolicyUpdate) -> Result<bool, Status> {
+        let location = &update.location;
+        let secrets = BackupSecrets {
+            password: update.key.password(CLUSTER_REPOSITORY).into_bytes(),
+            credentials: update.credentials.clone(),
+        };
+        let probe =
+            self.probe_repository(&format!("{location}/{CLUSTER_REPOSITORY}"), secrets).await?;
+        // Volumes are backed up before the cluster's repository is created.
+        if probe.wrong_password || (probe.missing && update.replaces_key) {
+            return Err(refused(format!(
+                "{location} has backups with another recovery key; pass that key with \
+                 --recovery-key-file, or choose another location"
+            )));
+        }
+        Ok(probe.missing)
+    }
+}
+
+async fn is_network_directory(location: String) -> bool {
+    // The type of `f_type` depends on the architecture.
+    let is_network = |found: rustix::fs::StatFs| {
+        NETWORK_FILESYSTEMS.map(i128::from).contains(&(i128::from(found.f_type) & 0xffff_ffff))
+    };
+    let check = move || {
+        location.starts_with('/') && rustix::fs::statfs(location.as_str()).is_ok_and(is_network)
+    };
+    shoal_spawn::blocking(check).await.unwrap_or(false)
+}
+
+fn find_key(
+    store: &Store,
+    request: &v1::GetBackupKeyRequest,
+) -> Result<v1::GetBackupKeyResponse, Status> {
+    let known =
+        &policy::config(store).ok_or_else(|| refused(PolicyError::NoClusterPolicy))?.repositories;
+    let location = request.location.trim_end_matches('/');
+    let Some(found) = known.iter().rfind(|one| location.is_empty() || one.location == location)
+    else {
+        let all: Vec<_> = known.iter().map(|one| one.location.as_str()).collect();
+        return Err(Status::not_found(format!(
+            "unknown repository; the policy has used {}",
+            all.join(", ")
+        )));
+    };
+    let (location, key) = (found.location.clone(), found.recovery_key.clone());
+    if request.volume.is_empty() {
+        return Ok(v1::GetBackupKeyResponse { location, key });
+    }
+    let name = match lookup::volume(store, &request.volume) {
+        Ok(volume)
+            if policy::declared_for(store, volume)
+                .is_some_and(|(_, own)| own.repository.is_some()) =>
+        {
+            return Err(refused(format!(
+                "{volume} has its own repository, which its password_secret opens"
+            )));
+        }
+        Ok(volume) => policy::repository_name(volume),
+        // The backups outlive the volume.
+        Err(LookupError::Missing { .. }) => shoal_proto::volume::file_name(&request.volume),
+        Err(error) => return Err(not_found(error)),
+    };
+    let key_name = format!("{VOLUME_REPOSITORIES}/{name}");
+    let key = key.parse::<RecoveryKey>().map_err(refused)?.password(&key_name);
+    Ok(v1::GetBackupKeyResponse { location: format!("{location}/{key_name}"), key })
+}
+
+fn refused(error: impl ToString) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+fn to_status(error: PolicyError) -> Status {
+    match error {
+        PolicyError::OutdatedManagers | PolicyError::NoClusterPolicy => refused(error),
+        _ => Status::invalid_argument(error.to_string()),
+    }
+}
