@@ -1,5 +1,7 @@
 //! `ctl backup`: the cluster's backup policy and its backups.
 
+mod check;
+mod forget;
 pub(super) mod policy;
 mod secrets;
 
@@ -18,11 +20,17 @@ pub(crate) enum BackupCommand {
     Policy(policy::Command),
     /// Print the recovery key, or the restic password of a volume
     Key(secrets::Key),
+    /// Check backup repositories for damage
+    Check(check::Check),
+    /// Delete snapshots, including those that the retention rules never delete
+    Forget(forget::Forget),
 }
 
 pub(super) async fn run(client: &Client, command: BackupCommand) -> anyhow::Result<ExitCode> {
     match command {
         BackupCommand::Policy(command) => policy::run(client, command).await,
+        BackupCommand::Check(args) => check::run(client.clone(), args).await,
+        BackupCommand::Forget(args) => forget::run(client.clone(), args).await,
         BackupCommand::Key(args) => secrets::print_key(client, args).await,
     }
 }

@@ -1,7 +1,7 @@
 //! Implements the `ctl volume` subcommands.
 
 mod archive;
-mod backup;
+pub(super) mod backup;
 mod cluster_ls;
 pub(crate) mod locate;
 pub(super) mod operation;

@@ -5,11 +5,13 @@ use std::process::ExitCode;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_docker::object;
+use shoal_proto::ByteSize;
 use shoal_proto::v1::{
-    BackUpVolumeRequest, BackupRepository, BackupSource, BackupStatus, GetInfoRequest,
-    ListClusterVolumesRequest, RestoreVolumeRequest, VolumeOperationKind, VolumeOperationStatus,
-    VolumeSnapshot,
+    BackUpVolumeRequest, BackupRepository, BackupResult, BackupSource, BackupStatus,
+    GetInfoRequest, ListClusterVolumesRequest, RestoreVolumeRequest, VolumeOperationKind,
+    VolumeOperationStatus, VolumeSnapshot, VolumeSnapshots,
 };
+use shoal_proto::volume::snapshot::select;
 use tonic::Code;
 
 use super::operation::{follow, wait_for_users};
@@ -23,17 +25,20 @@ const TABLE: Table<'_> = Table {
         ("CreatedAt", "CREATED AT"),
         ("Contents", "CONTENTS"),
         ("Node", "NODE"),
+        ("Size", "SIZE"),
+        ("History", "HISTORY"),
+        ("Repository", "REPOSITORY"),
     ],
-    shown: &["ID", "CreatedAt", "Contents", "Node"],
+    shown: &["ID", "CreatedAt", "Contents", "Node", "Size", "History"],
 };
 
 /// A volume and the repository of its backups.
 #[derive(Debug, Args)]
-struct VolumeRepository {
+pub(crate) struct VolumeRepository {
     /// Volume name, or NAME@NODE for a volume of a global service
     volume: String,
     /// Use this directory on the node, or s3:[https://]HOST/BUCKET[/PREFIX] [default: from the
-    /// volume's x-shoal-backup]
+    /// volume's policy]
     #[arg(long, value_name = "LOCATION", requires = "password_secret")]
     repository: Option<String>,
     /// Read the repository's password from this cluster secret
@@ -53,7 +58,7 @@ impl VolumeRepository {
         })
     }
 
-    async fn source(
+    pub(crate) async fn source(
         &self,
         client: &mut Client,
         node: Option<String>,
@@ -123,10 +128,13 @@ pub(crate) struct Restore {
 pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result<ExitCode> {
     let repository = args.target.repository();
     let is_ad_hoc = repository.is_some();
+    let text = &args.target.volume;
+    let requested = text.rsplit_once('@').map_or(text.as_str(), |(name, _)| name).to_owned();
     let request = BackUpVolumeRequest { volume: args.target.volume, repository, stop: args.stop };
     let started = client.control.back_up_volume(request).await?.into_inner();
-    let policy = started.operation.as_ref().and_then(|one| one.backup.as_ref()?.policy.as_ref());
-    let is_live = policy.is_some_and(|policy| !policy.stop && policy.dump.is_none());
+    let policy = started.operation.as_ref().and_then(|one| one.job(&requested)?.policy.as_ref());
+    let is_live =
+        policy.is_some_and(|policy| !policy.stop && !policy.pause && policy.dump.is_none());
     if is_ad_hoc && is_live && !started.services.is_empty() {
         output::note(
             "warning: files that are in use may be inconsistent; use --stop for a database",
@@ -134,19 +142,45 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
     }
     let ended = follow(client, started, None).await?;
     let operation = ended.operation.clone().unwrap_or_default();
-    let mut lines = operation.outcome.lines();
-    output::line(short_id(lines.next().unwrap_or_default()))?;
-    lines.for_each(|warning| output::note(format_args!("warning: {warning}")));
+    for name in &ended.volumes {
+        let result = operation.result(name).unwrap_or_default();
+        let id = short_id(&result.snapshot_id);
+        match ended.volumes.len() == 1 || *name == requested {
+            true => output::line(id)?,
+            false => output::note(format_args!("Also backed up {name} as snapshot {id}")),
+        }
+        note_result(name, &result);
+    }
     match operation.kind() {
         VolumeOperationKind::OfflineBackup => wait_for_users(client, &ended).await,
         _ => Ok(ExitCode::SUCCESS),
     }
 }
 
+/// Prints the warnings of a volume's backup, and the snapshots that it has deleted.
+pub(crate) fn note_result(volume: &str, result: &BackupResult) {
+    if !result.inconsistency.is_empty() {
+        output::note(format_args!(
+            "warning: {volume} was backed up while in use, so its snapshot may be inconsistent: {}; \
+             for a database, set dump in x-shoal-backup",
+            result.inconsistency
+        ));
+    }
+    output::warnings(&result.warnings);
+    if !result.deleted.is_empty() {
+        let ids = Vec::from_iter(result.deleted.iter().map(|id| short_id(id))).join(", ");
+        output::note(format_args!("Deleted expired snapshots of {volume}: {ids}"));
+    }
+}
+
 pub(super) async fn snapshots(client: &mut Client, args: Snapshots) -> anyhow::Result<ExitCode> {
     let source = args.source.source(client, args.node).await?;
-    let snapshots = client.control.list_volume_snapshots(source).await?.into_inner().snapshots;
-    args.ids.print(TABLE, &snapshots.iter().map(row).collect::<Vec<_>>(), &snapshots)?;
+    let all = client.control.list_volume_snapshots(source).await?.into_inner();
+    output::warnings(&all.warnings);
+    let rows = Vec::from_iter(all.snapshots.iter().map(|one| row(one, &all)));
+    let mut shown = TABLE.shown.to_vec();
+    shown.extend(all.snapshots.iter().any(|one| one.repository.is_some()).then_some("Repository"));
+    args.ids.print(Table { shown: &shown, ..TABLE }, &rows, &all.snapshots)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -162,10 +196,10 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         Err(status) if status.code() == Code::AlreadyExists => {
             if !args.force {
                 let source = request.source.clone().unwrap_or_default();
-                let all =
-                    client.control.list_volume_snapshots(source).await?.into_inner().snapshots;
-                let snapshot = select(&all, &request.snapshot, &args.source.volume)?;
-                output::note(describe(snapshot));
+                let all = client.control.list_volume_snapshots(source).await?.into_inner();
+                output::warnings(&all.warnings);
+                let snapshot = select(&all.snapshots, &request.snapshot, &all.instance)?;
+                output::note(describe(snapshot, &all));
                 // A backup that ends during the prompt must not change what is restored.
                 request.snapshot.clone_from(&snapshot.id);
             }
@@ -190,24 +224,40 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the snapshot whose ID starts with `prefix`, or the latest if `prefix` is empty.
-fn select<'a>(
-    all: &'a [VolumeSnapshot],
-    prefix: &str,
-    volume: &str,
-) -> anyhow::Result<&'a VolumeSnapshot> {
-    let matches = all.iter().filter(|one| one.id.starts_with(prefix));
-    let is_ambiguous = !prefix.is_empty() && matches.clone().count() > 1;
-    anyhow::ensure!(!is_ambiguous, "snapshot ID {prefix} is ambiguous; give more of its digits");
-    matches.max_by_key(|one| one.created_at.map(|at| (at.seconds, at.nanos))).ok_or_else(|| {
-        anyhow::anyhow!("no such snapshot; list them with \"ctl volume snapshots {volume}\"")
-    })
+/// Describes one of the listed snapshots for a prompt.
+pub(crate) fn describe(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> String {
+    let (id, taken) = (short_id(&snapshot.id), snapshot.created_at.as_ref());
+    let (age, at) = (time::ago(taken).to_lowercase(), time::format_go(taken));
+    let (contents, size, history) = (contents(snapshot), size(snapshot), history(snapshot, all));
+    format!(
+        "Snapshot {id} was taken {age} ({at}) on {}. Contents: {contents}, size: {size}, history: {history}.",
+        snapshot.node
+    )
 }
 
-fn describe(snapshot: &VolumeSnapshot) -> String {
-    let (id, taken) = (short_id(&snapshot.id), snapshot.created_at.as_ref());
-    let age = time::ago(taken).to_lowercase();
-    format!("Snapshot {id} was taken {age} ({}) on {}.", time::format_go(taken), snapshot.node)
+fn contents(snapshot: &VolumeSnapshot) -> &'static str {
+    match (snapshot.dump, snapshot.inconsistent) {
+        (true, _) => "dump",
+        (false, false) => "files",
+        (false, true) => "files (inconsistent)",
+    }
+}
+
+fn size(snapshot: &VolumeSnapshot) -> String {
+    snapshot.size_bytes.map_or_else(|| "unknown".to_owned(), |bytes| ByteSize(bytes).to_string())
+}
+
+/// Says whose data a snapshot holds.
+fn history(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> String {
+    let copy = snapshot.history.rsplit('.').next().unwrap_or_default();
+    match snapshot.instance.as_str() {
+        "" => "unknown".to_owned(),
+        other if other != all.instance => {
+            format!("cluster {other:.8} {copy}").trim_end().to_owned()
+        }
+        _ if snapshot.history == all.history => "current".to_owned(),
+        _ => format!("replaced {copy}"),
+    }
 }
 
 /// Returns the other volumes of the restored volume's services that are still on its former node.
@@ -258,12 +308,15 @@ fn short_id(id: &str) -> String {
     format!("{id:.8}")
 }
 
-fn row(snapshot: &VolumeSnapshot) -> Row {
+fn row(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> Row {
     let id = short_id(&snapshot.id);
     let fields = object! {
         "ID": &id,
         "CreatedAt": time::format_go(snapshot.created_at.as_ref()),
-        "Contents": if snapshot.dump { "dump" } else { "files" },
+        "Contents": contents(snapshot),
+        "Size": size(snapshot),
+        "History": history(snapshot, all),
+        "Repository": snapshot.repository.as_ref().map_or("", |one| one.location.as_str()),
         "Node": &snapshot.node,
     };
     Row::new(id, fields)
