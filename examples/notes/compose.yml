@@ -9,6 +9,9 @@
 #     ctl volume backup notes_data --stop      # or stop the database and save its files
 #     ctl volume snapshots notes_data
 #     ctl volume restore --help
+#
+# If the cluster has a policy ("ctl backup policy set"), the schedule, the retention rules, the
+# repository and its two secrets can be omitted.
 services:
   db:
     image: postgres

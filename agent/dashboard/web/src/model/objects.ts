@@ -38,7 +38,7 @@ export function volumeUsers({ users }: ClusterVolume): string[] {
 
 /** Returns the name that selects a volume in backup calls. */
 export function volumeReference({ name, nodeName, perNode }: ClusterVolume): string {
-  return perNode ? `${name}@${nodeName}` : name;
+  return perNode || name.startsWith("/") ? `${name}@${nodeName}` : name;
 }
 
 export function isHostPath({ name }: ClusterVolume): boolean {

@@ -18,6 +18,7 @@ import { NotFound, Page } from "@/ui/Page";
 import { Empty, Notice, Notices } from "@/ui/states";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
 import { AlertNotices } from "@/views/alerts/AlertList";
+import { gapOf, useBackupCoverage } from "./BackupCoverage";
 import { BackUpDialog, MoveVolumeDialog } from "./dialogs";
 import { Snapshots } from "./Snapshots";
 
@@ -38,14 +39,31 @@ function declarationOf({ source }: ClusterVolume): { stack: string; policy?: Bac
   return declarations.find(({ policy }) => policy) ?? declarations[0] ?? { stack: "" };
 }
 
+/** Fills the keys that a volume's own policy omits, as the managers do. */
+function effectivePolicy(own?: BackupPolicy, base?: BackupPolicy): BackupPolicy | undefined {
+  if (!own) return base;
+  const repository = own.repository ?? base?.repository;
+  if (own.disabled || !repository) return undefined;
+  return {
+    ...own,
+    repository,
+    schedule: own.schedule || (base?.schedule ?? ""),
+    keep: own.repository || Object.keys(own.keep).length > 0 ? own.keep : (base?.keep ?? {}),
+  };
+}
+
 export function VolumePage({ id }: { id: string }) {
+  const coverage = useBackupCoverage();
   const volume = cluster.volumes.get(id);
   if (!volume) return <NotFound what="This volume" />;
-  const { stack, policy } = declarationOf(volume);
+  const { stack, policy: own } = declarationOf(volume);
+  const gap = gapOf(volume, coverage);
+  const isClone = cluster.stacks.list.some(({ spec }) => spec?.name === stack && spec.cloneOrigin);
+  const policy = isClone || (gap && !own) ? undefined : effectivePolicy(own, coverage?.policy);
 
-  const actions = !isHostPath(volume) && !runningOperation(volume) && (
+  const actions = !runningOperation(volume) && (
     <>
-      {isAdmin() && !volume.perNode && (
+      {isAdmin() && !isHostPath(volume) && !volume.perNode && (
         <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
           Move
         </DialogButton>
@@ -90,6 +108,7 @@ export function VolumePage({ id }: { id: string }) {
         <Property name="Backup schedule">
           {policy?.schedule && <code>{policy.schedule}</code>}
         </Property>
+        {gap && <Property name="Not covered">{gap}</Property>}
         <Property name="Repository">{policy?.repository?.location}</Property>
         <Property name="Retention">
           <Tags
@@ -97,14 +116,14 @@ export function VolumePage({ id }: { id: string }) {
           />
         </Property>
       </Properties>
-      {!isHostPath(volume) && canManage(stack) && (
+      {canManage(stack) && (
         <Card title="Backups">
           {policy ? (
             <Snapshots volume={volume} />
           ) : (
             <Empty icon={ArchiveIcon} title="No backup policy">
-              Add <code>x-shoal-backup</code> to the volume in its compose file to schedule backups
-              and list them here.
+              Backups are listed here once <code>ctl backup policy set</code> or{" "}
+              <code>x-shoal-backup</code> covers the volume.
             </Empty>
           )}
         </Card>

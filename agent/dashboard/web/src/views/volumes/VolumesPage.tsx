@@ -11,6 +11,7 @@ import { Page } from "@/ui/Page";
 import { Empty } from "@/ui/states";
 import { type Column, Table } from "@/ui/Table";
 import { NodeLink, ServiceLinks, Time } from "@/ui/text";
+import { BackupSummary } from "./BackupCoverage";
 
 const COLUMNS: Column<ClusterVolume>[] = [
   {
@@ -44,6 +45,7 @@ export function VolumesPage() {
           empty={empty}
         />
       </Card>
+      <BackupSummary />
     </Page>
   );
 }
