@@ -27,7 +27,7 @@ mod userns;
 
 pub(crate) use commit::configuration as committed;
 pub(crate) use limits::apply_limits;
-pub(crate) use mount_sources::{check_symlinks, origins};
+pub(crate) use mount_sources::{check_symlinks, origins, trusted_path};
 pub(crate) use mounts::{
     clean, create_bind_source, create_volumes, effective_mounts, prepare_volumes, rootfs,
     stopped_files, volume,

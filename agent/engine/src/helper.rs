@@ -158,7 +158,9 @@ fn request(node: &Node, id: &str, command: HelperCommand) -> Result<CreateReques
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
     let untrusted = mounts.iter().map(|(source, target, access)| {
         let access = if *access == MountAccess::Write { "rw" } else { "ro" };
-        let options = ["bind", access, "nodev", "nosuid", "noexec", "nosymfollow"];
+        // The submounts in the view of a host path are already `nosymfollow`.
+        let depth = if access == "ro" { "rbind" } else { "bind" };
+        let options = [depth, access, "nodev", "nosuid", "noexec", "nosymfollow"];
         spec::mount("bind", source, target, &options)
     });
     let mounts = trusted.chain(untrusted).collect::<Result<_, _>>().map_err(SpecError::from)?;

@@ -5,8 +5,10 @@
 //! new one.
 
 mod anonymous;
+mod external_data;
 mod external_mount;
 mod identity;
+mod location;
 mod mount_args;
 mod options;
 mod project_files;
@@ -50,6 +52,8 @@ pub struct Volumes {
     records: watch::Sender<Records>,
     /// Held while a volume is created or removed.
     changing: Mutex<()>,
+    /// Held while restored files are moved into a host directory, because such directories may nest.
+    swapping: Mutex<()>,
     trash_counter: AtomicU64,
     mounts: Mounts,
     /// Current users of plain directory volumes, whose data would be hidden if mount options were
@@ -132,10 +136,14 @@ impl Volumes {
             inventory: watch::Sender::default(),
             records: watch::Sender::default(),
             changing: Mutex::default(),
+            swapping: Mutex::default(),
             trash_counter: AtomicU64::default(),
         };
         volumes.finish_removals()?;
         volumes.rescan()?;
+        for name in entries(&volumes.dir)?.iter().filter(|name| !is_hidden(name)) {
+            volumes.remember_location(name);
+        }
         Ok(volumes)
     }
 
@@ -170,6 +178,7 @@ impl Volumes {
         holder: &str,
     ) -> Result<PathBuf, VolumeError> {
         let (source, is_renewed) = self.ensure_exists(name, mount, holder)?;
+        self.check_location(name)?;
         let files = self.path(name);
         let failed = |error| VolumeError::Mount { name: name.to_owned(), error };
         if is_renewed {

@@ -9,6 +9,7 @@ mod backup;
 mod capture;
 mod chunks;
 mod copy;
+mod data;
 mod error;
 mod job;
 mod local_copies;

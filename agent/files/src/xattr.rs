@@ -147,7 +147,8 @@ impl XattrReader {
     }
 
     /// Creates a reader for the xattrs that `policy` keeps.
-    pub(crate) fn with_policy(policy: XattrPolicy) -> Self {
+    #[must_use]
+    pub fn with_policy(policy: XattrPolicy) -> Self {
         Self { policy, ..Self::new() }
     }
 

@@ -14,8 +14,8 @@ use crate::clock_random::{Context, earliest};
 use crate::orchestrator::{self, LeaderState};
 use crate::payload_version;
 use crate::scheduler::Scheduler;
-use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store};
-use crate::volume_operation::backup::BackupScheduler;
+use crate::store::{Change, Changes, Conflict, Event, Key, Object, Store, Volume};
+use crate::volume_operation::backup::{BackupScheduler, policy};
 use crate::{volume, volume_operation};
 use dependents::DependentIndex;
 
@@ -34,6 +34,8 @@ pub struct Control {
     services: BTreeSet<ServiceId>,
     stacks: BTreeSet<StackId>,
     volumes: BTreeSet<VolumeId>,
+    /// Whether the storage in the volume records may be outdated.
+    has_storage_changes: bool,
     /// Unused records that are kept for the result of an operation, and when they expire.
     expiring_volumes: BTreeMap<VolumeId, SystemTime>,
     /// Services with a timed reconciliation, and when it is due.
@@ -71,6 +73,7 @@ impl Control {
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
             volumes: BTreeSet::new(),
+            has_storage_changes: true,
             expiring_volumes: BTreeMap::new(),
             waiting: BTreeMap::new(),
             ran_at: SystemTime::UNIX_EPOCH,
@@ -123,6 +126,7 @@ impl Control {
         self.allocator.enqueue_all(store);
         self.stacks.extend(store.stacks().map(|stack| stack.id));
         self.volumes.extend(volume::reconcile::all(store));
+        self.has_storage_changes = true;
         self.scheduler = Scheduler::new(store);
         self.backups = BackupScheduler::default();
         self.has_old_payloads = true;
@@ -132,6 +136,7 @@ impl Control {
     pub fn observe(&mut self, store: &Store, events: &[Event]) {
         self.scheduler.observe(store.version(), events);
         for event in events {
+            self.has_storage_changes |= volume::storage::is_affected_by(event);
             if let Some(task) = event.progress()
                 && self.settled.contains(&task.service)
             {
@@ -222,6 +227,14 @@ impl Control {
             if !changes.is_empty() && !view.stage(changes) {
                 self.volumes.insert(id);
             }
+        }
+        if self.has_storage_changes {
+            let (store, mut changes) = (&view.store, Changes::default());
+            let is_covered = |one: &Volume| policy::effective(store, one, None).is_ok();
+            volume::storage::reconcile(store, is_covered, context, &mut changes);
+            // The changes may fail to commit.
+            self.has_storage_changes = !changes.is_empty();
+            view.stage(changes);
         }
     }
 

@@ -7,12 +7,15 @@
 //! record that is still new has therefore never been written to, and may move to another node.
 
 mod admin;
+pub(crate) mod advice;
+mod backup_only;
 pub(crate) mod claim;
 mod impact;
 pub(crate) mod mounts;
 pub(crate) mod placement;
 pub(crate) mod reconcile;
 mod restore;
+pub(crate) mod storage;
 pub(crate) mod unavailable;
 pub(crate) mod unrecorded;
 

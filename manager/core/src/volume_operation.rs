@@ -86,9 +86,7 @@ fn start_group(
         if volume.running_operation().is_some() && machine::reads_volume(operation.kind()) {
             return Err(OperationError::NoData(name));
         }
-        if volume.is_path() {
-            return Err(OperationError::HostPath(name));
-        }
+        group::check_storage(store, volume, operation)?;
     }
     let source = volumes.iter().find_map(|volume| volume.node);
     let operation = VolumeOperation {

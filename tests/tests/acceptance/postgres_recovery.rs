@@ -121,7 +121,7 @@ fn database_is_moved_twice_and_restored_from_s3() {
     // The documented procedure for a dump.
     ctl(&fresh, 0, &format!("volume restore notes_data {} --as notes_dump", dump.trim()));
     ctl(&fresh, 0, "service scale notes_db=0");
-    ctl(&fresh, 0, "volume reset notes_data");
+    ctl(&fresh, 0, "volume reset --force notes_data");
     ctl(&fresh, 0, "service scale notes_db=1");
     assert_eq!(query(&fresh, "select to_regclass('notes')").trim(), "");
     let load = "$0 volume export notes_dump | tar -xO | $0 exec -i notes_db psql -h /tmp";

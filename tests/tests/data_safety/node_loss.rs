@@ -131,8 +131,9 @@ fn services_wait_for_a_lost_node_and_for_missing_data() {
     until("the missing path is reported", tasks, |tasks| tasks.contains("volume reset"));
     assert!(m1.running("t").is_empty() && !w1.host_path("/srv/db").exists());
 
-    ctl(m1, "volume reset t_data");
-    ctl(m1, "volume reset /srv/db");
+    refused(m1, "volume reset t_data", &["volume t_data", "--force"]);
+    ctl(m1, "volume reset --force t_data");
+    ctl(m1, "volume reset --force /srv/db");
     expect(m1, "t_db", "/d/f", "");
     expect(m1, "t_host", "/d/f", "");
 }

@@ -61,10 +61,19 @@ pub(super) async fn write(
 fn running_task(node: &Node, volume: &str, service: &str) -> Option<Task> {
     task::all(node).into_iter().find(|task| {
         task.service_name == service
-            && task.volume_claims.iter().any(|claim| claim.name == volume)
+            && mounts(task, volume)
             && node
                 .statuses
                 .status(&task.id)
                 .is_some_and(|status| status.state() == TaskState::Running)
+    })
+}
+
+/// Returns whether a task mounts the volume. Shared storage is mounted without a claim.
+fn mounts(task: &Task, volume: &str) -> bool {
+    let containers = task.spec.iter().flat_map(|spec| &spec.container);
+    containers.flat_map(|container| &container.mounts).any(|mount| {
+        let claim = task.volume_claims.iter().find(|claim| claim.target == mount.target);
+        claim.map_or(&mount.source, |claim| &claim.name) == volume
     })
 }

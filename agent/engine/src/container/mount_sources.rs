@@ -326,6 +326,23 @@ impl<'a> MountSources<'a> {
     }
 }
 
+/// Resolves a host path that the agent itself reads or replaces.
+///
+/// # Errors
+///
+/// Fails if a container could have redirected the path, even without `strict-mounts`.
+pub(crate) fn trusted_path(node: &Node, path: &Path) -> anyhow::Result<TracedPath> {
+    let (path, spec) = (normalize(path.to_owned()), ContainerSpec::default());
+    let traced = walk(&path)?;
+    match MountSources::resolve(node, "", &[], &spec)?.check_foreign_symlinks(&path, &traced) {
+        Some((link, reason)) => Err(anyhow!(
+            "cannot follow the symlink {}: {reason}; mount its target instead",
+            link.path.display()
+        )),
+        None => Ok(traced),
+    }
+}
+
 fn walk(path: &Path) -> anyhow::Result<TracedPath> {
     TracedPath::trace(path).map_err(|error| anyhow!("{}: {error}", path.display()))
 }

@@ -90,7 +90,7 @@ fn needs_mount(source: &Source) -> bool {
 }
 
 /// Returns whether `files` is a mount point, without contacting a possibly dead server.
-fn is_mount_point(files: &Path) -> bool {
+pub(super) fn is_mount_point(files: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
     match statx(CWD, files, flags, StatxFlags::empty()) {
         Ok(found) => found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT),

@@ -16,8 +16,10 @@ use shoal_image::Digest;
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::VolumeCopy;
+use shoal_proto::volume::file_name;
 use tokio::sync::watch;
 
+use super::location::Inodes;
 use super::{VolumeError, Volumes, detach, entries, is_anonymous, is_hidden, is_valid_name};
 
 /// Length to which a volume's stack label is cut in reports, whose size is limited. It exceeds the
@@ -34,8 +36,13 @@ pub(super) struct Identity {
     pub(super) name: String,
     pub(super) copy_id: String,
     pub(super) stale: bool,
-    /// For a host path, the mount point of its filesystem.
+    /// For a host path or a bind volume, the mount point of its filesystem.
     pub(super) mount_point: Option<PathBuf>,
+    /// For a plain volume, its directories.
+    pub(super) inodes: Option<Inodes>,
+    /// Whether the data was not at its location at the last check.
+    #[serde(default)]
+    pub(super) displaced: bool,
 }
 
 impl Identity {
@@ -112,12 +119,13 @@ impl Volumes {
 
     /// Describes the named volume, if it exists.
     pub(super) fn volume_copy(&self, name: &str) -> Option<VolumeCopy> {
-        let Identity { copy_id, stale, .. } = self.has_volume(name).then(|| self.identity(name))?;
+        let Identity { copy_id, stale, displaced, .. } = self.has_volume(name).then(|| self.identity(name))?;
         let kind = self.source(name).map(|source| source.kind);
         let stack = self.labels(name).remove(STACK_LABEL).unwrap_or_default();
         Some(VolumeCopy {
             copy_id,
             stale,
+            displaced,
             removed: false,
             portable: self.is_portable(name),
             stack: stack.chars().take(MAX_STACK_LABEL_CHARS).collect(),
@@ -182,13 +190,28 @@ impl Volumes {
             return Ok(());
         }
         self.set_identity(&Identity { stale: true, ..self.identity(name) })?;
-        let mut names = (1..u32::MAX).map(|number| format!("{name}.stale-{number}"));
-        let aside = names.find(|aside| !self.dir(aside).exists()).unwrap_or_default();
+        let aside = self.stale_name(name);
         let renamed =
             detach(&self.path(name)).and_then(|()| fs::rename(self.dir(name), self.dir(&aside)));
         renamed.map_err(self.failed(name))?;
         self.report(&aside);
         Ok(())
+    }
+
+    fn stale_name(&self, name: &str) -> String {
+        let mut names = (1..u32::MAX).map(|number| format!("{}.stale-{number}", file_name(name)));
+        names.find(|aside| !self.dir(aside).exists()).unwrap_or_default()
+    }
+
+    /// Turns the volume directory `dir` into a stale copy of `name`. Returns the copy's name.
+    pub(super) fn add_stale(&self, name: &str, dir: &Path) -> io::Result<String> {
+        let _changing = self.changing();
+        let aside = self.stale_name(name);
+        Identity { stale: true, ..self.identity(name) }.write(&dir.join(IDENTITY))?;
+        fs::rename(dir, self.dir(&aside))?;
+        sync_entry(&self.dir(&aside))?;
+        self.report(&aside);
+        Ok(aside)
     }
 
     /// Makes the volume directory `staged` the copy `copy_id` of a volume, unless it already is.
@@ -204,10 +227,13 @@ impl Volumes {
         staged: &Path,
         copy_id: &str,
     ) -> Result<(), VolumeError> {
+        if self.install_external(name, staged, copy_id)? {
+            return Ok(());
+        }
         if !is_valid_name(name) {
             return Err(VolumeError::Name(name.to_owned()));
         }
-        let _changing = self.changing();
+        let changing = self.changing();
         if self.identity(name).copy_id != copy_id {
             fs::metadata(staged.join(super::DATA_DIR))
                 .and_then(|_| Identity::new(name, copy_id).write(&staged.join(IDENTITY)))
@@ -215,6 +241,8 @@ impl Volumes {
             self.set_aside(name)?;
             fs::rename(staged, self.dir(name)).map_err(self.failed(name))?;
         }
+        drop(changing);
+        self.remember_location(name);
         self.sync(name)?;
         self.report(name);
         Ok(())

@@ -45,11 +45,9 @@ impl Volumes {
         };
         // Ignore other volumes on the same disk and aliases of the agent's own directory.
         let is_volume = |mount_point: &PathBuf| {
-            let dir = mount_point
-                .parent()
-                .and_then(Path::parent)
-                .filter(|_| mount_point.ends_with(DATA_DIR));
-            dir.is_some_and(|dir| is_same(dir, &all))
+            // The mounts of volume operations are one level deeper.
+            let mut dirs = mount_point.ancestors().skip(2).take(2);
+            mount_point.ends_with(DATA_DIR) && dirs.any(|dir| is_same(dir, &all))
         };
         !host.aliases(&all.join(name).join(DATA_DIR)).iter().all(is_volume)
     }

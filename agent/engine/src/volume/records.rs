@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use shoal_proto::volume::{copy_id, describe};
 use tokio::sync::watch;
 
 use super::identity::{Identity, is_path};
+use super::location::mount_point_of;
 use super::{VolumeError, Volumes, is_valid_name};
 
 /// How long a removal waits for the managers to record it.
@@ -35,10 +35,17 @@ pub enum CopyError {
     )]
     Different(String),
     #[error(
-        "path {name} was on a filesystem that is no longer mounted at {}; mount it, or accept the \
-         present content with \"ctl volume adopt {name} --node NODE\"", .mount_point.display()
+        "{} was on a filesystem that is no longer mounted at {}; mount it, or accept the \
+         present content with \"ctl volume adopt {name} --node NODE\"", describe(.name),
+        .mount_point.display()
     )]
     Unmounted { name: String, mount_point: PathBuf },
+    #[error(
+        "the data directory of volume {name} was replaced; put the original back at {}, restore a \
+         backup, or accept the present content with \"ctl volume adopt {name} --node NODE\"",
+        .dir.display()
+    )]
+    Replaced { name: String, dir: PathBuf },
     #[error(
         "path {0} was reset but is not empty on this node; delete its content, or keep it with \
          \"ctl volume adopt {0} --node NODE\""
@@ -150,26 +157,19 @@ impl Volumes {
         let Ok(path) = fs::canonicalize(&name) else { return Err(CopyError::Missing(name).into()) };
         let own = self.identity(&name);
         let is_same = own.copy_id == record.copy_id;
-        let error = match own.mount_point.clone() {
+        let error = match own.check_mounted(&path) {
             _ if (is_same && own.stale) || copy_id::supersedes(&own.copy_id, &record.copy_id) => {
                 CopyError::Different(name)
             }
             // A deploy gives a missing project path a new record, even if its disk is only unmounted.
-            Some(mount_point)
-                if (is_same || state == VolumeState::New)
-                    && path.starts_with(&mount_point)
-                    && !is_mount_point(&mount_point) =>
-            {
-                CopyError::Unmounted { name, mount_point }
-            }
+            Err(unmounted) if is_same || state == VolumeState::New => unmounted,
             _ if is_same => return Ok(()),
             _ if own.stale && state == VolumeState::New && !is_empty(&path) => {
                 CopyError::Different(name)
             }
             _ if state == VolumeState::Reset && !is_empty(&path) => CopyError::NotEmpty(name),
             _ => {
-                let mount_point =
-                    path.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
+                let mount_point = mount_point_of(&path);
                 let _changing = self.changing();
                 return self.set_identity(&Identity {
                     mount_point,
@@ -179,11 +179,6 @@ impl Volumes {
         };
         Err(error.into())
     }
-}
-
-fn is_mount_point(path: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
-    path.is_dir() && path.parent().is_some_and(|parent| device(parent) != device(path))
 }
 
 fn is_empty(path: &Path) -> bool {

@@ -8,22 +8,23 @@ use std::{fs, io};
 use shoal_files::remove_tree;
 use shoal_proto::NodeId;
 use shoal_proto::v1::VolumePhase;
+use shoal_proto::volume::file_name;
 
 use super::{DATA_DIR, LABELS, VolumeError, Volumes, entries, is_anonymous, is_valid_name};
 
 /// Name prefix of an operation's directory, which has one subdirectory per volume.
 const STAGING_PREFIX: &str = ".staging-";
 /// File with the ID that the node had when it staged the copies.
-const OWNER: &str = ".node";
+pub(super) const OWNER: &str = ".node";
 
 impl Volumes {
-    fn operation_dir(&self, operation: &str) -> PathBuf {
+    pub(super) fn operation_dir(&self, operation: &str) -> PathBuf {
         self.dir.join(format!("{STAGING_PREFIX}{operation}"))
     }
 
     /// Returns the directory that becomes the volume's directory after the commit.
     pub(crate) fn staging_dir(&self, operation: &str, name: &str) -> PathBuf {
-        self.operation_dir(operation).join(name)
+        self.operation_dir(operation).join(file_name(name))
     }
 
     /// Returns the path of a staged copy's data.
@@ -52,6 +53,7 @@ impl Volumes {
             return Err(io::Error::other(VolumeError::HasOptions(existing.name)));
         }
         let data = self.staged_data(operation, name);
+        self.discard_external(&self.staging_dir(operation, name))?;
         if data.exists() {
             remove_tree(&data)?;
         }
@@ -84,6 +86,7 @@ impl Volumes {
             let dir = self.operation_dir(operation);
             let owner = fs::read_to_string(dir.join(OWNER)).unwrap_or_default().parse().ok();
             if owner.is_none_or(|owner: NodeId| owner == node) && has_ended(operation) {
+                self.release_external(operation)?;
                 remove_tree(&dir)?;
             }
         }

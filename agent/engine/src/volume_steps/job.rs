@@ -67,23 +67,6 @@ impl Job {
         self.step.volumes.keys().next().map_or("", String::as_str)
     }
 
-    /// Returns the data directory of one of the volumes, after verifying that it is the current copy.
-    pub(crate) fn current_dir(&self, name: &str) -> Result<PathBuf, StepError> {
-        let copy_id = self.step.volumes.get(name).ok_or(StepError::NotAssigned)?;
-        self.node().volumes.verify(name, copy_id)?;
-        data_dir(self.node(), name)
-    }
-
-    /// Creates the data directory of a volume's new copy, discarding that of an earlier attempt.
-    pub(crate) async fn empty_staging_dir(&self, name: &str) -> Result<PathBuf, StepError> {
-        let name = name.to_owned();
-        self.blocking(move |job| {
-            let node = job.node();
-            Ok(node.volumes.create_staging(node.id, &job.operation.id, &name)?)
-        })
-        .await
-    }
-
     /// Runs filesystem work on a blocking thread.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,

@@ -61,11 +61,12 @@ async fn wait_for_users(job: &Job) -> Result<(), StepError> {
 pub(super) fn is_mounted(job: &Job) -> Result<bool, StepError> {
     let mut is_mounted = false;
     for volume in job.step.volumes.keys() {
-        let holders = job.node().volumes.holders(volume);
+        let holders = job.writers(volume);
         if let Some(user) = job.standalone.all().into_iter().find(|one| holders.contains(&one.id)) {
             return Err(StepError::InUse { volume: volume.clone(), container: user.name() });
         }
-        is_mounted |= !holders.is_empty();
+        // Only plain volumes have holders. For other data, the leader waits for the tasks.
+        is_mounted |= !job.node().volumes.holders(volume).is_empty();
     }
     Ok(is_mounted)
 }

@@ -12,6 +12,7 @@ use super::records;
 use crate::client::Client;
 use crate::command::node::resolve_self;
 use crate::host::working_dir::WorkingDir;
+use crate::ui::confirm::accept;
 use crate::ui::output;
 
 /// Options for `ctl volume adopt`.
@@ -36,6 +37,9 @@ pub(crate) struct Adopt {
 pub(crate) struct Reset {
     /// Volume name or host path; NAME@NODE selects among several of the same name
     volume: String,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    force: bool,
 }
 
 pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<ExitCode> {
@@ -46,12 +50,22 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
 }
 
 pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<ExitCode> {
-    let request = ClusterVolumeRequest { volume: record_name(&args.volume)? };
+    let volume = record_name(&args.volume)?;
+    if !args.force {
+        for record in records::list(client).await?.iter().filter(|one| records::is_named(one, &volume)) {
+            output::note(format!("A reset gives up the data of {}.", records::describe(record)));
+            if record.backup.as_ref().is_some_and(|backup| backup.succeeded_at.is_some()) {
+                output::note(format!("To use its backup, run \"ctl volume restore {volume} --force\"."));
+            }
+        }
+    }
+    accept(&format!("reset {}", shoal_proto::volume::describe(&volume)), args.force)?;
+    let request = ClusterVolumeRequest { volume };
     report(&client.control.reset_volume(request).await?.into_inner(), "a new, empty copy")
 }
 
 /// Resolves a relative host path as a deploy does. Other arguments are returned unchanged.
-fn record_name(text: &str) -> anyhow::Result<String> {
+pub(super) fn record_name(text: &str) -> anyhow::Result<String> {
     let path = Path::new(text);
     let is_path = text.starts_with('.') || text.contains('/');
     if !is_path || path.is_absolute() {

@@ -8,7 +8,7 @@ use shoal_proto::v1::{
 use super::planned;
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Store, Task, Volume};
-use crate::volume::placement;
+use crate::volume::{advice, placement};
 use crate::volume::unavailable::Unavailable;
 
 /// Returns the next step for a task that has terminated.
@@ -140,7 +140,7 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
     };
     match volume {
         Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
-            format!("{step} {}", lost_data(volume))
+            format!("{step} {}", lost_data(store, volume))
         }
         Some(volume) if !volume.is_path() => {
             format!("{step} Or run `ctl volume move {} --to NODE`.", volume.unique_name())
@@ -172,12 +172,12 @@ fn capacity(task: &Task) -> Option<&'static str> {
 }
 
 fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
-    let lost = |name: &str| store.volume_by_name(name).map(|volume| lost_data(volume));
+    let lost = |name: &str| crate::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume));
     Some(match error {
-        Unavailable::NodeRemoved { name, node } => {
+        Unavailable::NodeRemoved { name, node, .. } => {
             format!("Rejoin the host of {node} and run `ctl node reclaim NODE`. {}", lost(name)?)
         }
-        Unavailable::Missing { name, node } => {
+        Unavailable::Missing { name, node, .. } => {
             format!("Mount the volume's disk on {node} and restart its agent. {}", lost(name)?)
         }
         Unavailable::Deleted { name, .. } => lost(name)?,
@@ -187,19 +187,8 @@ fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
 }
 
 /// Lists the ways to replace a volume's data, starting with its backup.
-fn lost_data(volume: &Volume) -> String {
-    let name = volume.unique_name();
-    let backup = volume.backup.succeeded_at.map(|at| {
-        let at = shoal_proto::Timestamp { nanos: 0, ..at };
-        format!("restore the backup of {at} with `ctl volume restore {name} --force`")
-    });
-    let copy = volume
-        .stale_copies
-        .last()
-        .map(|_| format!("use an older copy with `ctl volume adopt {name} --node NODE`"));
-    let empty = format!("start empty with `ctl volume reset {name}`");
-    let choices = Vec::from_iter(backup.into_iter().chain(copy).chain([empty]));
-    format!("If the data is lost, {}.", choices.join(", or "))
+fn lost_data(store: &Store, volume: &Volume) -> String {
+    format!("If the data is lost, {}.", advice::choices(store, volume, '`'))
 }
 
 /// Names what a volume operation depends on.

@@ -130,7 +130,7 @@ fn earlier_paths<'a>(
             same_path.filter(|old| old.users.iter().any(|user| user.service.starts_with(&prefix))),
         );
     }
-    found.retain(|old| old.is_path() && !old.is_unwritten());
+    found.retain(|old| old.is_path() && !old.is_unwritten() && !old.storage.backup_only);
     // Paths that are in use come first, because an error names only one.
     found.sort_by_key(|old| (old.services().next().is_none(), old.id));
     found.dedup_by_key(|old| old.id);

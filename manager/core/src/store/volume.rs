@@ -158,7 +158,8 @@ impl Volume {
     fn retire_copy(&mut self) {
         (self.backup.history, self.backup.restored) = (String::new(), false);
         let node_name = std::mem::take(&mut self.node_name);
-        if let Some(node) = self.node.take().filter(|_| self.state != VolumeState::Removed) {
+        let has_copy = self.state != VolumeState::Removed && !self.storage.backup_only;
+        if let Some(node) = self.node.take().filter(|_| has_copy) {
             let (node_id, copy_id) = (node.to_string(), self.copy_id.clone());
             self.stale_copies.push(StaleCopy { node_id, node_name, copy_id, superseded_at: None });
         }

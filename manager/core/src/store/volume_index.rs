@@ -145,9 +145,19 @@ impl Store {
         ids.into_iter().flatten().filter_map(|id| self.volume(*id))
     }
 
-    /// Returns the non-terminal tasks that have a claim on any copy of a volume.
+    /// Returns the non-terminal tasks that have a claim on any copy of a volume or, if its record
+    /// exists only for backups, the assigned tasks of its users.
     pub fn volume_tasks(&self, id: VolumeId) -> impl Iterator<Item = &Arc<Task>> {
-        self.resolve(self.volume_index.tasks.get(&id))
+        let backup_only = self.volume(id).filter(|volume| volume.storage.backup_only);
+        let unclaimed = backup_only.into_iter().flat_map(move |volume| {
+            let users = volume.services().filter_map(move |name| self.service_by_name(name));
+            users.flat_map(move |service| self.service_tasks(service.id)).filter(move |task| {
+                task.holds_resources()
+                    && task.node.is_some()
+                    && (volume.storage.shared || task.node == volume.node)
+            })
+        });
+        self.resolve(self.volume_index.tasks.get(&id)).chain(unclaimed)
     }
 
     /// Returns the existing copies that nodes have reported under a name or path.

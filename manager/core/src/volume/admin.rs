@@ -18,6 +18,9 @@ pub enum VolumeError {
     /// An operation is running on the volume.
     #[error(transparent)]
     Busy(#[from] Busy),
+    /// The record exists only for backups.
+    #[error("{} has no copies to choose from; change its files directly, or restore a backup", describe(.0))]
+    BackupOnly(String),
     /// The node has nothing to adopt.
     #[error("node {node} has no volume {name}; list the copies with \"ctl volume ls --all-nodes\"")]
     NoCopy {
@@ -75,12 +78,13 @@ fn find_or_create(
     store: &Store,
     text: &str,
     context: &mut Context<'_>,
-) -> Result<Volume, LookupError> {
+) -> Result<Volume, VolumeError> {
     match lookup::volume(store, text) {
         Err(LookupError::Missing { .. }) if store.copies(text).next().is_some() => {
             Ok(Volume::new(text, context))
         }
-        found => found.map(|volume| (**volume).clone()),
+        Ok(volume) if volume.storage.backup_only => Err(VolumeError::BackupOnly(volume.name.clone())),
+        found => Ok((**found?).clone()),
     }
 }
 
@@ -112,7 +116,7 @@ pub fn adopt(
 ) -> Result<Volume, VolumeError> {
     let mut volume = match (find_or_create(store, text, context), store.volume_on(text, node.id)) {
         // Among the volumes that a global service has left, choose one for replicated services.
-        (Err(_), Some(local)) if local.per_node => {
+        (Err(_), Some(local)) if local.per_node && !local.storage.backup_only => {
             Volume { per_node: local.services().next().is_some(), ..(**local).clone() }
         }
         (found, _) => found?,
@@ -133,7 +137,7 @@ pub fn adopt(
     // A path always gets a new identity, because the operator may have replaced its filesystem.
     let is_current = (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
         && !volume.is_path()
-        && copy.is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale);
+        && copy.is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale && !copy.displaced);
     if !is_current {
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{VolumeClaim, VolumeState};
+use shoal_proto::v1::{VolumeClaim, VolumeState, VolumeStorage};
 
 use super::copy_id;
 use super::placement::Requirement;
@@ -31,7 +31,14 @@ pub(crate) fn claim(
     let Requirement { name, target, .. } = requirement.is_tracked.then_some(requirement)?;
     let followed = requirement.record.and_then(|id| store.volume(id));
     let old = store.volume_on(name, node.id).or(followed);
+    let old = old.or_else(|| store.volume_by_name(name).filter(|old| old.storage.backup_only));
     let mut volume = match old {
+        // The mount has become writable or local, so the data needs an identity from now on.
+        Some(old) if old.storage.backup_only => {
+            let repository_name = old.storage.repository_name.clone();
+            let storage = VolumeStorage { repository_name, ..VolumeStorage::default() };
+            Volume { storage, node: None, state: VolumeState::New, per_node: true, ..(**old).clone() }
+        }
         Some(old) => (**old).clone(),
         None => Volume { per_node: true, ..Volume::new(name, context) },
     };

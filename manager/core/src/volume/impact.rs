@@ -22,6 +22,7 @@ fn volumes(store: &Store, node: &Node) -> Vec<Arc<Volume>> {
     volumes.extend(unrecorded::records(store, node).into_iter().map(Arc::new));
     volumes.retain(|volume| {
         volume.node == Some(node.id)
+            && !volume.storage.backup_only
             && !volume.is_unwritten()
             && volume.state != VolumeState::Removed
     });

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use shoal_proto::v1::{Mount, MountType, NodeState, TaskSpec, VolumeReplicas, VolumeState};
 use shoal_proto::{NodeId, VolumeId};
 
-use super::unavailable::{Unavailable, alternatives};
-use super::{copy_id, describe, mounts, node_names};
+use super::unavailable::Unavailable;
+use super::{advice, copy_id, describe, mounts, node_names};
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Slot, Store, Task, Volume};
 
@@ -59,13 +59,14 @@ impl Requirement {
         let record = store.volume(self.record?).filter(|record| !record.is_unwritten())?;
         let name = &self.name;
         Some(match node.status.state() {
+            NodeState::Ready if record.storage.backup_only => return None,
             NodeState::Ready if record.is_path() => {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")
             }
             NodeState::Ready => {
                 format!("to run elsewhere, run \"ctl volume move {name} --to NODE\"")
             }
-            _ => format!("bring the node back, {}", alternatives(name)),
+            _ => format!("bring the node back, or {}", advice::choices(store, record, '"')),
         })
     }
 }
@@ -92,6 +93,9 @@ impl Request<'_> {
         let mut all = Vec::new();
         for mount in mounts::of_task(self.spec).filter(|mount| !mount.source.is_empty()) {
             let Some(mut requirement) = self.unrestricted(mount) else { continue };
+            if let Some(operation) = self.backup_record(mount).and_then(|one| one.held_by()) {
+                return Err(Unavailable::Held { name: requirement.name, kind: operation.kind() });
+            }
             match mount.r#type() {
                 MountType::Volume => self.restrict_volume(mount, &mut requirement)?,
                 MountType::Bind => self.restrict_path(mount, &mut requirement)?,
@@ -119,6 +123,18 @@ impl Request<'_> {
             });
         }
         Ok(())
+    }
+
+    /// Returns the record of a mount's data if it exists only for backups.
+    fn backup_record(&self, mount: &Mount) -> Option<&Arc<Volume>> {
+        let name = mounts::source(self.service, mount, self.slot)?;
+        if let Some(local) = self.pinned_node.and_then(|node| self.store.volume_on(&name, node)) {
+            return local.storage.backup_only.then_some(local);
+        }
+        self.store.volumes_named(&name).find(|record| {
+            let is_user = || record.services().any(|user| user == self.service.spec.name);
+            record.storage.backup_only && !record.per_node && (record.storage.shared || is_user())
+        })
     }
 
     fn unrestricted(&self, mount: &Mount) -> Option<Requirement> {
@@ -200,18 +216,19 @@ fn require_record(
     if !is_bound(store, volume) {
         return Ok(());
     }
+    let choices = || advice::choices(store, volume, '"');
     let Some(host) = volume.node.and_then(|id| store.node(id)) else {
-        return Err(Unavailable::NodeRemoved { name, node });
+        return Err(Unavailable::NodeRemoved { name, node, choices: choices() });
     };
     requirement.only = Some(BTreeSet::from([host.id]));
     // In the suggested commands, the plain name may select a replicated service's volume.
     let name = if volume.per_node { format!("{name}@{}", host.shell_safe_name()) } else { name };
     match (volume.state, host.copy(&volume.name)) {
-        (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node }),
+        (VolumeState::Removed, _) => Err(Unavailable::Deleted { name, node, choices: choices() }),
         // Host paths change without the agent's knowledge, so it checks them at each start.
         _ if volume.is_path() || host.status.state() != NodeState::Ready => Ok(()),
         (VolumeState::Ready | VolumeState::Adopting, None) => {
-            Err(Unavailable::Missing { name, node })
+            Err(Unavailable::Missing { name, node, choices: choices() })
         }
         (VolumeState::Ready, Some(copy)) if copy.stale || copy.copy_id != volume.copy_id => {
             Err(Unavailable::Stale { name, node })

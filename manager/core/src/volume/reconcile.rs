@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::VolumeId;
+use shoal_proto::{Feature, Timestamp, VolumeId};
 use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
 
 use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, mounts};
 use crate::clock_random::Context;
 use crate::store::{Changes, Event, Object, Slot, Store, Task, Volume};
+use crate::upgrade::cluster_protocol;
 
 /// Returns every record that exists or that a task claims.
 pub(crate) fn all(store: &Store) -> impl Iterator<Item = VolumeId> {
@@ -53,11 +54,15 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
 pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, changes: &mut Changes) {
     stop_outdated_tasks(store, id, context, changes);
     let Some(old) = store.volume(id) else { return };
+    if old.storage.backup_only && !old.is_unwritten() {
+        return;
+    }
     let mut volume = (**old).clone();
     for user in &mut volume.users {
         user.former = !is_mounted(store, old, user);
     }
     observe_current_copy(store, &mut volume);
+    date_stale_copies(store, &mut volume);
     observe_stale_copies(store, &mut volume);
     let is_unused = volume.running_operation().is_none()
         && volume.result_kept_until(context.now).is_none()
@@ -122,6 +127,20 @@ fn observe_current_copy(store: &Store, volume: &mut Volume) {
         volume.state = VolumeState::Removed;
     } else if volume.state != VolumeState::Ready && !may_be_elsewhere() {
         volume.state = VolumeState::Ready;
+    }
+}
+
+/// Records when the previous copy was superseded, which is when the current copy was created.
+fn date_stale_copies(store: &Store, volume: &mut Volume) {
+    let seconds = (copy_id::generation(&volume.copy_id) / 1000).cast_signed();
+    let own = volume.stale_copies.iter_mut();
+    let own = own.filter(|stale| copy_id::supersedes(&volume.copy_id, &stale.copy_id));
+    if let Some(previous) = own.max_by_key(|stale| copy_id::generation(&stale.copy_id))
+        && Feature::ClusterBackups.is_in(cluster_protocol(store))
+    {
+        // A node can inflate the generation.
+        let seconds = seconds.min(volume.meta.updated_at.seconds);
+        previous.superseded_at.get_or_insert(Timestamp { seconds, nanos: 0 });
     }
 }
 

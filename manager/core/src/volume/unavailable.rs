@@ -3,26 +3,25 @@
 use super::describe;
 
 /// The reason why no node can provide a mount's data. In the variants, `name` is a volume name or
-/// host path, and `node` is a node name.
+/// host path, `node` is a node name, and `choices` is the [advice](super::advice::choices).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unavailable {
     #[error(
         "{} is on {node}, which has left the cluster; rejoin that host and run \"ctl node reclaim \
-         NODE\", {}", describe(.name), alternatives(.name)
+         NODE\", or {choices}", describe(.name)
     )]
-    NodeRemoved { name: String, node: String },
+    NodeRemoved { name: String, node: String, choices: String },
     #[error(
         "path {name} is on a node that has left the cluster; rejoin that host and run \"ctl node \
          reclaim NODE\", or deploy the stack again"
     )]
     ProjectNodeRemoved { name: String },
     #[error(
-        "volume {name} is missing on {node}; mount its disk and restart the agent, {}",
-        alternatives(.name)
+        "volume {name} is missing on {node}; mount its disk and restart the agent, or {choices}"
     )]
-    Missing { name: String, node: String },
-    #[error("volume {name} was deleted on {node}; restore a backup, {}", alternatives(.name))]
-    Deleted { name: String, node: String },
+    Missing { name: String, node: String, choices: String },
+    #[error("volume {name} was deleted on {node}; {choices}")]
+    Deleted { name: String, node: String, choices: String },
     #[error(
         "{node} has a stale or different copy of {}; find the current copy with \"ctl volume ls \
          --all-nodes\", {}", describe(.name), alternatives(.name)
@@ -56,7 +55,7 @@ pub(crate) enum Unavailable {
 }
 
 /// Describes the commands that give up the current copy.
-pub(super) fn alternatives(name: &str) -> String {
+fn alternatives(name: &str) -> String {
     format!(
         "use another copy with \"ctl volume adopt {name} --node NODE\", or start empty with \"ctl \
          volume reset {name}\""

@@ -60,6 +60,10 @@ pub enum OperationError {
          --node NODE\""
     )]
     HostPath(String),
+    #[error("volume {0} has driver options, so its data is not stored by Shoal")]
+    HasOptions(String),
+    #[error("{0} can be backed up and restored only after all nodes are upgraded")]
+    StorageUnsupported(String),
     #[error("volume {0} belongs to a global service, which has a separate volume on each node")]
     PerNode(String),
     #[error(

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_proto::v1::NodeState;
+use shoal_proto::Feature;
+use shoal_proto::v1::{NodeState, VolumeOperation, VolumeOperationKind as Kind, VolumeStorage};
 
 use super::OperationError;
 use crate::scheduler;
 use crate::store::{Node, Service, Store, Task, Volume};
+use crate::upgrade::cluster_protocol;
 
 /// Returns the services that use any of the volumes.
 pub(super) fn services<'a>(
@@ -39,6 +41,7 @@ pub(super) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>
     let Some(node) = volumes.iter().find_map(|volume| volume.node) else { return group };
     let mut others: Vec<&Arc<Volume>> = store.node_volumes(node).collect();
     others.retain(|other| other.node == Some(node) && group.iter().all(|one| one.id != other.id));
+    others.retain(|other| !other.storage.backup_only);
     let mut next = 0;
     while let Some(member) = group.get(next).cloned() {
         group.extend(others.extract_if(.., |other| are_tied(store, &member, other)).cloned());
@@ -61,6 +64,25 @@ fn providers(service: &Service) -> impl Iterator<Item = &str> {
     service.spec.task.iter().flat_map(|spec| spec.colocated_services())
 }
 
+/// Checks that an operation supports the volume's storage. Data outside the agent's directory can
+/// only be backed up and restored.
+pub(super) fn check_storage(
+    store: &Store,
+    volume: &Volume,
+    operation: &VolumeOperation,
+) -> Result<(), OperationError> {
+    let name = volume.name.clone();
+    let target = super::ready_node(store, &operation.target_node_id);
+    let protocol = target.map_or(u32::MAX, |node| node.description.protocol);
+    match operation.kind() {
+        _ if !volume.is_path() && volume.storage == VolumeStorage::default() => Ok(()),
+        Kind::Move | Kind::Import if volume.is_path() => Err(OperationError::HostPath(name)),
+        Kind::Move | Kind::Import => Err(OperationError::HasOptions(name)),
+        _ if Feature::ClusterBackups.is_in(protocol.min(cluster_protocol(store))) => Ok(()),
+        _ => Err(OperationError::StorageUnsupported(volume.to_string())),
+    }
+}
+
 /// Checks that the users of `volumes` can run once the volumes are on `target`.
 pub(super) fn check_target(
     store: &Store,
@@ -68,7 +90,7 @@ pub(super) fn check_target(
     target: &Node,
 ) -> Result<(), OperationError> {
     let source = volumes.iter().find_map(|volume| volume.node);
-    if source == Some(target.id) {
+    if source == Some(target.id) || volumes.iter().all(|volume| volume.storage.shared) {
         return Ok(());
     }
     let users: Vec<&Arc<Service>> =

@@ -25,6 +25,9 @@ pub fn start_move(
     changes: &mut Changes,
 ) -> Result<String, OperationError> {
     let volume = managed_volume(store, &request.name)?;
+    if volume.is_path() {
+        return Err(OperationError::HostPath(volume.name.clone()));
+    }
     if volume.per_node {
         return Err(OperationError::PerNode(volume.name.clone()));
     }
@@ -55,13 +58,12 @@ pub fn start_move(
     Err(first_error.unwrap_or_else(|| OperationError::NoTarget(volume.name.clone())))
 }
 
-/// Finds the record of a named volume.
+/// Finds the record of a volume or host path.
 pub(super) fn managed_volume<'a>(
     store: &'a Store,
     name: &str,
 ) -> Result<&'a Arc<Volume>, OperationError> {
     match (lookup::volume(store, name), store.nodes().find(|node| has_copy(node, name))) {
-        (Ok(volume), _) if volume.is_path() => Err(OperationError::HostPath(volume.name.clone())),
         (Err(LookupError::Missing { .. }), Some(node)) => {
             Err(OperationError::Unmanaged { name: name.to_owned(), node: node.shell_safe_name() })
         }

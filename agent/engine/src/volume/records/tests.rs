@@ -85,3 +85,25 @@ fn refuses_missing_and_unmounted_paths() {
     assert!(matches!(refusal(&volumes, &record(name, 2, New)), CopyError::Unmounted { .. }));
     volumes.provide(&record(name, 2, Adopting)).unwrap();
 }
+
+#[test]
+fn refuses_a_replaced_data_directory_but_not_a_copied_volume() {
+    let dir = tempfile::tempdir().unwrap();
+    let volumes = Volumes::open(dir.path().join("volumes")).unwrap();
+    let mount = || volumes.acquire("data", &shoal_proto::v1::Mount::default(), "task");
+    let replace = |path: PathBuf, aside: &str| {
+        fs::rename(path, dir.path().join(aside)).unwrap();
+        fs::create_dir_all(volumes.path("data")).unwrap();
+    };
+    volumes.provide(&record("data", 1, New)).unwrap();
+    replace(mount().unwrap(), "first");
+    assert!(matches!(mount(), Err(VolumeError::Copy(CopyError::Replaced { .. }))));
+    assert!(volumes.inventory().borrow()["data"].displaced);
+    volumes.provide(&record("data", 2, Adopting)).unwrap();
+    mount().unwrap();
+
+    replace(volumes.dir("data"), "second");
+    fs::copy(dir.path().join("second/identity.json"), volumes.dir("data").join("identity.json"))
+        .unwrap();
+    mount().unwrap();
+}

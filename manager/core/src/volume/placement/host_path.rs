@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{Mount, VolumeState};
+use shoal_proto::v1::{Mount, NodeState, VolumeState};
 
 use super::{Request, Requirement, Unavailable, is_bound, require_record};
 use crate::store::Volume;
@@ -25,8 +25,9 @@ impl Request<'_> {
         let (store, name) = (self.store, requirement.name.clone());
         let project_node = store.host(&mount.node_id).map(|node| node.id);
         let records = requirement.is_tracked.then(|| store.volumes_named(&name));
+        let records = records.into_iter().flatten().filter(|one| !one.storage.backup_only);
         let (records, of_other_slots): (Vec<_>, Vec<_>) =
-            records.into_iter().flatten().partition(|record| {
+            records.partition(|record| {
                 requirement.slot.is_none_or(|slot| record.slot.unwrap_or(FIRST_SLOT) == slot)
             });
         let is_own = |record: &&&Arc<Volume>| record.user(&self.service.spec.name).is_some();
@@ -41,6 +42,11 @@ impl Request<'_> {
             return Ok(());
         }
         if !mount.node_id.is_empty() {
+            // The files of a lost node may have been restored on another.
+            let is_up = store.host(&mount.node_id).is_some_and(|node| node.status.state() == NodeState::Ready);
+            if let Some(record) = self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked) {
+                return require_record(store, record, requirement);
+            }
             let node = project_node.ok_or(Unavailable::ProjectNodeRemoved { name })?;
             requirement.only = Some(BTreeSet::from([node]));
             return Ok(());
@@ -62,7 +68,7 @@ impl Request<'_> {
     fn follow_writer(&self, requirement: &mut Requirement) {
         let written = written_in_stack(self.store, self.service, &requirement.name, self.slot);
         let has_other_user = |record: &Arc<Volume>| {
-            record.users.iter().any(|user| user.service != self.service.spec.name)
+            !record.storage.backup_only && record.users.iter().any(|user| user.service != self.service.spec.name)
         };
         if written.contains(&requirement.name)
             || self.store.volumes_named(&requirement.name).any(has_other_user)

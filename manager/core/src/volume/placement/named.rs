@@ -9,7 +9,7 @@ use shoal_proto::v1::{Mount, VolumeState};
 use super::{Request, Requirement, Unavailable, require_record};
 use crate::volume::claim::is_adoptable;
 use crate::volume::mounts::{FIRST_SLOT, has_slot_template};
-use crate::volume::{copy_id, node_names};
+use crate::volume::{advice, copy_id, node_names};
 
 impl Request<'_> {
     pub(super) fn restrict_volume(
@@ -32,6 +32,7 @@ impl Request<'_> {
             requirement.name = format!("{}.slot{slot}", requirement.name);
         }
         let record = self.store.volume_by_name(&requirement.name);
+        let record = record.filter(|record| !record.storage.backup_only);
         if let Some(record) = record {
             require_record(self.store, record, requirement)?;
         }
@@ -92,7 +93,7 @@ impl Request<'_> {
         if !requirement.is_tracked {
             return Ok(());
         }
-        if let Some(record) = store.volume_on(&name, node) {
+        if let Some(record) = store.volume_on(&name, node).filter(|own| !own.storage.backup_only) {
             // After a restore, the node may have created the volume already.
             let unreported = store.node(node).filter(|node| node.description.volumes_outdated);
             if let Some(node) = unreported.filter(|_| record.is_unwritten()) {
@@ -105,7 +106,8 @@ impl Request<'_> {
             && record.copy_id == copy.copy_id
         {
             // The host has rejoined. A new identity would keep it from reclaiming the volume.
-            return Err(Unavailable::NodeRemoved { name, node: record.node_name.clone() });
+            let (node, choices) = (record.node_name.clone(), advice::choices(store, record, '"'));
+            return Err(Unavailable::NodeRemoved { name, node, choices });
         }
         // The agent rejects a task whose external volume is missing.
         requirement.is_tracked = copy.map_or(!mount.external, |copy| !copy.portable);

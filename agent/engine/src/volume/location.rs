@@ -1,0 +1,109 @@
+//! Detects that a volume's data is no longer where it was: the disk of a host directory is not
+//! mounted, or the data directory was replaced by another.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+use shoal_proto::spec::volume::Kind;
+
+use super::identity::Identity;
+use super::{CopyError, VolumeError, Volumes, external_mount};
+
+/// Identifies a directory across reboots, which may change device numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Inode {
+    number: u64,
+    /// Distinguishes a directory that has reused the number.
+    created: Option<SystemTime>,
+}
+
+impl Inode {
+    fn of(path: &Path) -> Option<Self> {
+        let found = fs::metadata(path).ok()?;
+        Some(Self { number: found.ino(), created: found.created().ok() })
+    }
+}
+
+/// The inodes of a volume's directory and of its data directory. If both have changed, the volume
+/// was copied together with its identity, for example to a larger disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Inodes {
+    volume: Inode,
+    data: Inode,
+}
+
+impl Volumes {
+    /// Checks that a cluster volume's data is where it was at the last check, and remembers its
+    /// location for the next. May block on a file server.
+    pub(super) fn check_location(&self, name: &str) -> Result<(), VolumeError> {
+        let old = self.identity(name);
+        if old.copy_id.is_empty() || old.stale {
+            return Ok(());
+        }
+        let (source, mut new) = (self.source(name)?, Identity::new(name, &old.copy_id));
+        let mut checked = Ok(());
+        match source.kind {
+            Kind::Dir => {
+                let inodes = Inode::of(&self.dir(name)).zip(Inode::of(&self.path(name)));
+                new.inodes = inodes.map(|(volume, data)| Inodes { volume, data });
+                let both = old.inodes.zip(new.inodes);
+                if both.is_some_and(|(old, new)| old.volume == new.volume && old.data != new.data) {
+                    checked = Err(CopyError::Replaced { name: name.into(), dir: self.path(name) });
+                }
+            }
+            Kind::Bind => {
+                // The caller reports a missing directory.
+                let Ok(path) = fs::canonicalize(&source.device) else { return Ok(()) };
+                new.mount_point = mount_point_of(&path);
+                checked = old.check_mounted(&path);
+            }
+            Kind::Memory | Kind::Shared | Kind::Device => {}
+        }
+        if checked.is_err() {
+            new = Identity { displaced: true, ..old.clone() };
+        }
+        let _changing = self.changing();
+        if new != old && self.identity(name) == old {
+            // Ignore errors, so that a container can still start on a full disk to free space.
+            let _ = self.set_identity(&new);
+        }
+        Ok(checked?)
+    }
+
+    /// Remembers the location of a plain volume that no container has mounted in this release.
+    pub(super) fn remember_location(&self, name: &str) {
+        if self.identity(name).inodes.is_none()
+            && self.source(name).is_ok_and(|source| source.kind == Kind::Dir)
+        {
+            // There is nothing to compare with yet.
+            let _ = self.check_location(name);
+        }
+    }
+}
+
+impl Identity {
+    /// Checks that the filesystem that held the resolved `path` is still mounted.
+    pub(super) fn check_mounted(&self, path: &Path) -> Result<(), CopyError> {
+        match self.mount_point.clone() {
+            Some(mount_point) if path.starts_with(&mount_point) && !is_mounted(&mount_point) => {
+                Err(CopyError::Unmounted { name: self.name.clone(), mount_point })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns where the filesystem of a resolved path is mounted, unless it is the root filesystem.
+pub(super) fn mount_point_of(path: &Path) -> Option<PathBuf> {
+    path.ancestors().find(|dir| is_mounted(dir)).map(Path::to_owned)
+}
+
+/// Returns whether `path` is the root of a mount or of a btrfs subvolume.
+fn is_mounted(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    let is_root = |parent| device(parent) != device(path) || external_mount::is_mount_point(path);
+    path.is_dir() && path.parent().is_some_and(is_root)
+}

@@ -1,0 +1,108 @@
+//! Gives the steps the same access to plain volumes, host paths and volumes with driver options.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use shoal_files::symlink_safe_path::TracedPath;
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task, VolumeOperationKind as Kind};
+
+use super::{Job, StepError};
+use crate::volume::VolumeError;
+use crate::{container, task};
+
+impl Job {
+    /// Returns the data directory of one of the volumes, after verifying that it is the current
+    /// copy. May block on a file server.
+    pub(crate) fn current_dir(&self, name: &str) -> Result<PathBuf, StepError> {
+        let copy_id = self.step.volumes.get(name).ok_or(StepError::NotAssigned)?;
+        let (volumes, id) = (&self.node().volumes, &self.operation.id);
+        match volumes.locate_current(id, name, copy_id)? {
+            None => Ok(volumes.path(name)),
+            Some(_) if self.operation.kind() == Kind::Move => {
+                Err(VolumeError::HasOptions(name.to_owned()).into())
+            }
+            Some(path) => Ok(volumes.view(id, name, &self.resolve(&path)?.resolved)?),
+        }
+    }
+
+    /// Creates the data directory of a volume's new copy, discarding that of an earlier attempt. The
+    /// directory may be a mount point.
+    pub(crate) async fn empty_staging_dir(&self, name: &str) -> Result<PathBuf, StepError> {
+        let name = name.to_owned();
+        self.blocking(move |job| {
+            let (node, id) = (job.node(), &job.operation.id);
+            if job.operation.kind() == Kind::Restore
+                && let Some(path) = node.volumes.locate_target(id, &name)?
+            {
+                let target = job.resolve_target(&path)?;
+                return Ok(node.volumes.create_external_staging(node.id, id, &name, &target)?);
+            }
+            Ok(node.volumes.create_staging(node.id, id, &name)?)
+        })
+        .await
+    }
+
+    fn resolve(&self, path: &Path) -> io::Result<TracedPath> {
+        container::trusted_path(self.node(), path).map_err(io::Error::other)
+    }
+
+    /// Resolves a path to be replaced. The node does not know who created the symlinks in a directory
+    /// that was restored here and that no container has mounted yet.
+    fn resolve_target(&self, path: &Path) -> io::Result<PathBuf> {
+        let (node, traced) = (self.node(), self.resolve(path)?);
+        for (outer, record) in node.volumes.recorded_paths() {
+            let is_restored = record.operation.is_some_and(|last| last.kind() == Kind::Restore);
+            if traced.links.is_empty() || !is_restored {
+                continue;
+            }
+            let Ok(outer) = outer.canonicalize() else { continue };
+            if let Some(link) = traced.links.iter().find(|link| link.path.starts_with(&outer))
+                && !traced.resolved.starts_with(&outer)
+                && !node.writable_dirs.with(|list| list.sources.iter().any(|one| path == Path::new(&one.0)))
+            {
+                return Err(io::Error::other(format!(
+                    "cannot follow the restored symlink {}; delete it, or mount its target instead",
+                    link.path.display()
+                )));
+            }
+        }
+        Ok(traced.resolved)
+    }
+
+    /// Returns the IDs of the containers on this node that may write to a volume or host path.
+    pub(crate) fn writers(&self, name: &str) -> BTreeSet<String> {
+        let (node, is_path) = (self.node(), name.starts_with('/'));
+        if !is_path && node.volumes.source(name).is_ok_and(|source| source.is_private()) {
+            return node.volumes.holders(name);
+        }
+        let path = if is_path { Some(name.into()) } else { node.volumes.bind_source(name) };
+        let reaches = |mount: &Mount| match (mount.r#type(), &path) {
+            (MountType::Volume, _) => mount.source == name,
+            (MountType::Bind, Some(path)) if !is_system_path(&mount.source) => {
+                Path::new(&mount.source).starts_with(path) || Path::starts_with(path, &mount.source)
+            }
+            _ => false,
+        };
+        let writes = |spec: &ContainerSpec| spec.mounts.iter().any(|one| !one.read_only && reaches(one));
+        let mut tasks = task::all(node);
+        tasks.retain_mut(|task| {
+            node.statuses.status(&task.id).is_some_and(|status| !status.state().is_terminal())
+                && task::expand_templates(node, task).is_ok()
+        });
+        let mounts = |task: &Task| {
+            task.spec.iter().flat_map(|spec| &spec.container).any(writes)
+                || task.volume_claims.iter().any(|claim| !is_path && claim.name == name)
+        };
+        let inherits = |task: &Task| {
+            let mut providers = task.spec.iter().flat_map(|spec| &spec.volumes_from);
+            providers.any(|from| tasks.iter().any(|one| one.service_name == from.service && mounts(one)))
+        };
+        let standalone = self.standalone.all().into_iter().filter(|one| {
+            one.may_run() && one.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
+        });
+        let writing = tasks.iter().filter(|task| mounts(task) || inherits(task));
+        writing.map(|task| task.id.clone()).chain(standalone.map(|one| one.id.clone())).collect()
+    }
+}

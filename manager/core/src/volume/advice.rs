@@ -1,0 +1,57 @@
+//! Lists the ways to replace lost data.
+
+use shoal_proto::Timestamp;
+use shoal_proto::v1::NodeState;
+
+use super::ready_node;
+use crate::store::{Store, Volume};
+
+/// Maximum number of stale copies that are offered.
+const MAX_COPIES: usize = 3;
+
+/// Describes the backup, the reachable stale copies and an empty start, in that order. Commands are
+/// enclosed in `quote`.
+pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
+    let name = match store.volumes_named(&volume.name).nth(1) {
+        Some(_) => volume.unique_name(),
+        None => volume.name.clone(),
+    };
+    let command = |verb: &str, flags: &str| format!("{quote}ctl volume {verb} {name}{flags}{quote}");
+    let host = volume.node.and_then(|id| store.node(id)).map(|node| &node.status);
+    let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);
+    let mut all = Vec::from_iter(volume.backup.succeeded_at.map(|at| {
+        format!("restore the backup of {} with {}", age(at, lost_at), command("restore", " --force"))
+    }));
+    if volume.storage.backup_only {
+        all.push("deploy the stack again from another node".to_owned());
+        return all.join(", or ");
+    }
+    let copies = volume.stale_copies.iter().rev().filter_map(|copy| {
+        let node = ready_node(store, &copy.node_id)?.shell_safe_name();
+        let copy = match copy.superseded_at {
+            Some(at) => format!("the copy of {}", age(at, lost_at)),
+            None => "an older copy".to_owned(),
+        };
+        Some(format!("use {copy} with {}", command("adopt", &format!(" --node {node}"))))
+    });
+    let copies: Vec<String> = copies.take(MAX_COPIES).collect();
+    if copies.is_empty() {
+        all.push(format!("use another copy with {}", command("adopt", " --node NODE")));
+    }
+    all.extend(copies);
+    all.push(format!("start empty with {}", command("reset", "")));
+    all.join(", or ")
+}
+
+/// Formats a time with its age when the node was lost. Unlike the present age, that is the span of
+/// the lost writes, and it stays correct in a stored message.
+fn age(at: Timestamp, lost_at: Option<Timestamp>) -> String {
+    let at = Timestamp { nanos: 0, ..at };
+    let Some(seconds) = lost_at.map(|lost| lost.seconds.saturating_sub(at.seconds).max(0)) else {
+        return at.to_string();
+    };
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+    let (length, unit) = units.into_iter().find(|one| seconds >= 2 * one.0).unwrap_or((1, "second"));
+    let plural = if seconds == 1 { "" } else { "s" };
+    format!("{at} ({} {unit}{plural} old when the node went down)", seconds / length)
+}

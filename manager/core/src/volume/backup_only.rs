@@ -1,0 +1,192 @@
+//! Gives a record to data that a backup policy covers but that no task claims: shared storage,
+//! read-only project paths, and the host paths of global services.
+//!
+//! Such a record pins no task. Its node is the node that runs the backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::volume::{self, Kind};
+use shoal_proto::v1::{Mount, MountType, NodeState, TaskState, VolumeState};
+use shoal_proto::{NodeId, VolumeId};
+
+use super::mounts::{self, FIRST_SLOT};
+use crate::clock_random::Context;
+use crate::store::{Changes, Object, Service, Store, Volume};
+
+/// Where the data of a name is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Location {
+    Shared,
+    Project(NodeId),
+    PerNode(NodeId),
+}
+
+type Users<'a> = Vec<(&'a Service, &'a Mount)>;
+
+/// Returns the records as they should be, and deletes those that are of no further use.
+pub(super) fn records(
+    store: &Store,
+    is_covered: impl Fn(&Volume) -> bool,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Vec<Volume> {
+    let (mut records, mut names) = (BTreeMap::new(), BTreeSet::new());
+    for ((name, location), users) in unclaimed_data(store) {
+        let Some(mut volume) = describe(store, &name, location, &users) else { continue };
+        if !names.insert(volume.unique_name()) {
+            continue;
+        }
+        let is_known = store.volume(volume.id).is_some_and(|old| old.storage.backup_only);
+        if !is_known && !is_covered(&volume) {
+            continue;
+        }
+        if volume.copy_id.is_empty() {
+            let new = Volume::new(&name, context);
+            (volume.id, volume.copy_id) = (new.id, new.copy_id);
+        }
+        records.insert(volume.id, volume);
+    }
+    for old in store.volumes().filter(|one| one.storage.backup_only && !one.is_unwritten()) {
+        if records.contains_key(&old.id) || old.running_operation().is_some() {
+            continue;
+        }
+        if old.operation.is_none() && old.backup.succeeded_at.is_none() {
+            changes.delete(&Object::Volume(Arc::clone(old)));
+            continue;
+        }
+        let mut volume = (**old).clone();
+        volume.users.iter_mut().for_each(|user| user.former = true);
+        records.insert(volume.id, volume);
+    }
+    records.into_values().collect()
+}
+
+fn unclaimed_data(store: &Store) -> BTreeMap<(String, Location), Users<'_>> {
+    let mut data: BTreeMap<_, Users<'_>> = BTreeMap::new();
+    for service in store.services().filter(|service| !service.removing) {
+        for mount in mounts::of_service(service).filter(|mount| !mount.disposable) {
+            let Some(name) = mounts::source(service, mount, FIRST_SLOT) else { continue };
+            for location in locations(store, service, mount, &name) {
+                data.entry((name.clone(), location)).or_default().push((service, mount));
+            }
+        }
+    }
+    data
+}
+
+/// Returns where a mount's data is, or nothing if its tasks claim it or it holds no data.
+fn locations(store: &Store, service: &Service, mount: &Mount, name: &str) -> BTreeSet<Location> {
+    let is_written = || {
+        let written = mounts::written_in_stack(store, service, name, FIRST_SLOT);
+        written.iter().any(|outer| Path::new(name).starts_with(outer))
+    };
+    let location = match mount.r#type() {
+        _ if name.is_empty() || is_system_path(name) || mounts::has_slot_template(service, mount) => None,
+        MountType::Volume => is_network_volume(store, mount, name).then_some(Location::Shared),
+        MountType::Bind if mount.shared_storage => Some(Location::Shared),
+        MountType::Bind if !mount.node_id.is_empty() && !is_written() => {
+            project_node(store, service, mount, name).map(Location::Project)
+        }
+        MountType::Bind if service.is_global() && !mount.read_only => {
+            return task_nodes(store, service).map(|(node, _)| Location::PerNode(node)).collect();
+        }
+        MountType::Bind | MountType::Tmpfs | MountType::Image => None,
+    };
+    location.into_iter().collect()
+}
+
+fn is_network_volume(store: &Store, mount: &Mount, name: &str) -> bool {
+    let declared = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+    match declared.map_or(Kind::Dir, |source| source.kind) {
+        Kind::Shared => true,
+        Kind::Memory => false,
+        Kind::Bind | Kind::Device => mount.shared_storage,
+        Kind::Dir => {
+            let mut copies = store.copies(name).map(|(_, copy)| copy).peekable();
+            copies.peek().is_some()
+                && copies.all(|copy| copy.external_storage && (copy.portable || mount.shared_storage))
+        }
+    }
+}
+
+/// Returns the node that a project was deployed on or, if that is lost, the node of its record.
+fn project_node(store: &Store, service: &Service, mount: &Mount, name: &str) -> Option<NodeId> {
+    let host = store.host(&mount.node_id).map(|node| node.id);
+    let recorded = || {
+        let own = store.volumes_named(name);
+        let own = own.filter_map(|one| Some((one.user(&service.spec.name)?.former, one.node?)));
+        own.min().map(|(_, node)| node)
+    };
+    host.filter(|node| is_ready(store, *node)).or_else(recorded).or(host)
+}
+
+fn is_ready(store: &Store, node: NodeId) -> bool {
+    store.node(node).is_some_and(|node| node.status.state() == NodeState::Ready)
+}
+
+/// Returns the nodes on which the service's tasks have started, and whether each task is live.
+fn task_nodes(store: &Store, service: &Service) -> impl Iterator<Item = (NodeId, bool)> {
+    let tasks = store.service_tasks(service.id);
+    let started = tasks.filter(|one| one.state() >= TaskState::Running && one.state() != TaskState::Rejected);
+    started.filter_map(|task| Some((task.node?, task.is_live())))
+}
+
+/// Returns the record of some data, which has no copy ID if it is new. Returns `None` if no node is
+/// known to reach the data, or if it has a record that tasks claim.
+fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) -> Option<Volume> {
+    let (old, node) = match location {
+        Location::Project(node) | Location::PerNode(node) => (store.volume_on(name, node), node),
+        Location::Shared => {
+            let old = store.volumes_named(name).find(|one| one.storage.shared);
+            let current = old.and_then(|old| old.node);
+            // Only the users on the record's node can be paused.
+            let nodes = users.iter().flat_map(|(service, mount)| {
+                task_nodes(store, service).map(move |(node, live)| (node, live && !mount.read_only))
+            });
+            let (node, _) = nodes.chain(current.map(|node| (node, false))).max_by_key(|(node, writes)| {
+                (is_ready(store, *node), *writes, Some(*node) == current)
+            })?;
+            (store.volume_on(name, node).or(old).or_else(|| store.volume_by_name(name)), node)
+        }
+    };
+    let mut volume = match old {
+        Some(old) if old.running_operation().is_some() && old.is_unwritten() => return None,
+        Some(old) if old.storage.backup_only => (**old).clone(),
+        // The mount has become read-only or shared since a task claimed the record.
+        Some(old) if is_abandoned(store, old, users) => (**old).clone(),
+        Some(_) => return None,
+        None => Volume::with_id(VolumeId::from_bits(0), name),
+    };
+    volume.users.iter_mut().for_each(|user| user.former = true);
+    for (service, mount) in users {
+        volume.add_user(&service.spec.name, None, &mount.target);
+    }
+    if volume.running_operation().is_some() {
+        return Some(volume);
+    }
+    if let Some(node) = store.node(node) {
+        volume.node_name.clone_from(&node.spec.name);
+    }
+    (volume.node, volume.state) = (Some(node), VolumeState::Ready);
+    volume.source.clone_from(&users.first()?.1.source);
+    volume.per_node = matches!(location, Location::PerNode(_));
+    let mut declared = users.iter().filter_map(|(_, mount)| mount.volume.as_ref());
+    let declared = declared.find(|own| !own.options.is_empty());
+    volume.storage.options = declared.map(|own| own.options.clone()).unwrap_or_default();
+    (volume.storage.backup_only, volume.storage.shared) = (true, location == Location::Shared);
+    Some(volume)
+}
+
+/// Returns whether a record has no claims, and none of its services will claim it again.
+fn is_abandoned(store: &Store, volume: &Volume, users: &Users<'_>) -> bool {
+    let never_claims = |name: &str| {
+        let mut own = users.iter().filter(|(service, _)| service.spec.name == name);
+        own.any(|(_, mount)| volume.is_path() && mount.read_only)
+    };
+    volume.services().all(never_claims)
+        && volume.running_operation().is_none()
+        && store.volume_tasks(volume.id).next().is_none()
+}
