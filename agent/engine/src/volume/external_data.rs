@@ -80,7 +80,9 @@ impl Volumes {
             self.report(name);
             drop(changing);
             if is_renewed {
-                self.mounts.detach_for_remount(&self.path(name), name).map_err(self.failed(name))?;
+                self.mounts
+                    .detach_for_remount(&self.path(name), name)
+                    .map_err(self.failed(name))?;
             }
         }
         match self.attach(operation, name)? {

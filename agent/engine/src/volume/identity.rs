@@ -119,7 +119,8 @@ impl Volumes {
 
     /// Describes the named volume, if it exists.
     pub(super) fn volume_copy(&self, name: &str) -> Option<VolumeCopy> {
-        let Identity { copy_id, stale, displaced, .. } = self.has_volume(name).then(|| self.identity(name))?;
+        let Identity { copy_id, stale, displaced, .. } =
+            self.has_volume(name).then(|| self.identity(name))?;
         let kind = self.source(name).map(|source| source.kind);
         let stack = self.labels(name).remove(STACK_LABEL).unwrap_or_default();
         Some(VolumeCopy {

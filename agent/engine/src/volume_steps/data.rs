@@ -60,7 +60,9 @@ impl Job {
             let Ok(outer) = outer.canonicalize() else { continue };
             if let Some(link) = traced.links.iter().find(|link| link.path.starts_with(&outer))
                 && !traced.resolved.starts_with(&outer)
-                && !node.writable_dirs.with(|list| list.sources.iter().any(|one| path == Path::new(&one.0)))
+                && !node
+                    .writable_dirs
+                    .with(|list| list.sources.iter().any(|one| path == Path::new(&one.0)))
             {
                 return Err(io::Error::other(format!(
                     "cannot follow the restored symlink {}; delete it, or mount its target instead",
@@ -85,7 +87,8 @@ impl Job {
             }
             _ => false,
         };
-        let writes = |spec: &ContainerSpec| spec.mounts.iter().any(|one| !one.read_only && reaches(one));
+        let writes =
+            |spec: &ContainerSpec| spec.mounts.iter().any(|one| !one.read_only && reaches(one));
         let mut tasks = task::all(node);
         tasks.retain_mut(|task| {
             node.statuses.status(&task.id).is_some_and(|status| !status.state().is_terminal())
@@ -97,10 +100,12 @@ impl Job {
         };
         let inherits = |task: &Task| {
             let mut providers = task.spec.iter().flat_map(|spec| &spec.volumes_from);
-            providers.any(|from| tasks.iter().any(|one| one.service_name == from.service && mounts(one)))
+            providers
+                .any(|from| tasks.iter().any(|one| one.service_name == from.service && mounts(one)))
         };
         let standalone = self.standalone.all().into_iter().filter(|one| {
-            one.may_run() && one.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
+            one.may_run()
+                && one.record().config.and_then(|own| own.spec).as_ref().is_some_and(writes)
         });
         let writing = tasks.iter().filter(|task| mounts(task) || inherits(task));
         writing.map(|task| task.id.clone()).chain(standalone.map(|one| one.id.clone())).collect()

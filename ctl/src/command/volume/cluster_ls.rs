@@ -105,7 +105,8 @@ fn join(records: &[ClusterVolume], mut nodes: BTreeMap<String, NodeVolumes>) -> 
         let node = nodes.get_mut(&record.node_id);
         let is_reachable = node.as_ref().map(|node| node.is_reachable);
         let is_shared = record.storage.as_ref().is_some_and(|storage| storage.shared);
-        let is_current = |one: &Volume| one.name == record.name && (is_shared || one.copy_id == record.copy_id);
+        let is_current =
+            |one: &Volume| one.name == record.name && (is_shared || one.copy_id == record.copy_id);
         let found = node.and_then(|node| {
             let index = node.volumes.iter().position(is_current)?;
             Some(node.volumes.swap_remove(index))

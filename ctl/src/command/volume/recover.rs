@@ -52,10 +52,14 @@ pub(super) async fn adopt(client: &mut Client, args: Adopt) -> anyhow::Result<Ex
 pub(super) async fn reset(client: &mut Client, args: Reset) -> anyhow::Result<ExitCode> {
     let volume = record_name(&args.volume)?;
     if !args.force {
-        for record in records::list(client).await?.iter().filter(|one| records::is_named(one, &volume)) {
+        for record in
+            records::list(client).await?.iter().filter(|one| records::is_named(one, &volume))
+        {
             output::note(format!("A reset gives up the data of {}.", records::describe(record)));
             if record.backup.as_ref().is_some_and(|backup| backup.succeeded_at.is_some()) {
-                output::note(format!("To use its backup, run \"ctl volume restore {volume} --force\"."));
+                output::note(format!(
+                    "To use its backup, run \"ctl volume restore {volume} --force\"."
+                ));
             }
         }
     }

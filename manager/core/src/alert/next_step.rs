@@ -8,8 +8,8 @@ use shoal_proto::v1::{
 use super::planned;
 use crate::placement::PlacementRules;
 use crate::store::{Node, Service, Store, Task, Volume};
-use crate::volume::{advice, placement};
 use crate::volume::unavailable::Unavailable;
+use crate::volume::{advice, placement};
 
 /// Returns the next step for a task that has terminated.
 pub(super) fn exited(task: &Task) -> String {
@@ -172,7 +172,8 @@ fn capacity(task: &Task) -> Option<&'static str> {
 }
 
 fn unavailable_data(store: &Store, error: &Unavailable) -> Option<String> {
-    let lost = |name: &str| crate::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume));
+    let lost =
+        |name: &str| crate::lookup::volume(store, name).ok().map(|volume| lost_data(store, volume));
     Some(match error {
         Unavailable::NodeRemoved { name, node, .. } => {
             format!("Rejoin the host of {node} and run `ctl node reclaim NODE`. {}", lost(name)?)

@@ -154,7 +154,9 @@ fn transfer_volumes(
         }
         let copy = node.copy(&old.name).filter(|copy| copy.copy_id == old.copy_id && !copy.stale);
         match old.state {
-            VolumeState::Ready if copy.is_none() && !old.is_path() && !old.storage.shared => &mut response.missing,
+            VolumeState::Ready if copy.is_none() && !old.is_path() && !old.storage.shared => {
+                &mut response.missing
+            }
             _ => &mut response.volumes,
         }
         .push(old.name.clone());

@@ -83,7 +83,9 @@ fn find_or_create(
         Err(LookupError::Missing { .. }) if store.copies(text).next().is_some() => {
             Ok(Volume::new(text, context))
         }
-        Ok(volume) if volume.storage.backup_only => Err(VolumeError::BackupOnly(volume.name.clone())),
+        Ok(volume) if volume.storage.backup_only => {
+            Err(VolumeError::BackupOnly(volume.name.clone()))
+        }
         found => Ok((**found?).clone()),
     }
 }
@@ -137,7 +139,8 @@ pub fn adopt(
     // A path always gets a new identity, because the operator may have replaced its filesystem.
     let is_current = (volume.node, volume.state) == (Some(node.id), VolumeState::Ready)
         && !volume.is_path()
-        && copy.is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale && !copy.displaced);
+        && copy
+            .is_some_and(|copy| copy.copy_id == volume.copy_id && !copy.stale && !copy.displaced);
     if !is_current {
         volume.relocate(node, volume.next_copy_id(node, context), VolumeState::Adopting);
     }

@@ -16,11 +16,16 @@ pub(crate) fn choices(store: &Store, volume: &Volume, quote: char) -> String {
         Some(_) => volume.unique_name(),
         None => volume.name.clone(),
     };
-    let command = |verb: &str, flags: &str| format!("{quote}ctl volume {verb} {name}{flags}{quote}");
+    let command =
+        |verb: &str, flags: &str| format!("{quote}ctl volume {verb} {name}{flags}{quote}");
     let host = volume.node.and_then(|id| store.node(id)).map(|node| &node.status);
     let lost_at = host.filter(|own| own.state() == NodeState::Down).and_then(|own| own.changed_at);
     let mut all = Vec::from_iter(volume.backup.succeeded_at.map(|at| {
-        format!("restore the backup of {} with {}", age(at, lost_at), command("restore", " --force"))
+        format!(
+            "restore the backup of {} with {}",
+            age(at, lost_at),
+            command("restore", " --force")
+        )
     }));
     if volume.storage.backup_only {
         all.push("deploy the stack again from another node".to_owned());
@@ -51,7 +56,8 @@ fn age(at: Timestamp, lost_at: Option<Timestamp>) -> String {
         return at.to_string();
     };
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
-    let (length, unit) = units.into_iter().find(|one| seconds >= 2 * one.0).unwrap_or((1, "second"));
+    let (length, unit) =
+        units.into_iter().find(|one| seconds >= 2 * one.0).unwrap_or((1, "second"));
     let plural = if seconds == 1 { "" } else { "s" };
     format!("{at} ({} {unit}{plural} old when the node went down)", seconds / length)
 }

@@ -84,7 +84,12 @@ fn locations(store: &Store, service: &Service, mount: &Mount, name: &str) -> BTr
         written.iter().any(|outer| Path::new(name).starts_with(outer))
     };
     let location = match mount.r#type() {
-        _ if name.is_empty() || is_system_path(name) || mounts::has_slot_template(service, mount) => None,
+        _ if name.is_empty()
+            || is_system_path(name)
+            || mounts::has_slot_template(service, mount) =>
+        {
+            None
+        }
         MountType::Volume => is_network_volume(store, mount, name).then_some(Location::Shared),
         MountType::Bind if mount.shared_storage => Some(Location::Shared),
         MountType::Bind if !mount.node_id.is_empty() && !is_written() => {
@@ -107,7 +112,8 @@ fn is_network_volume(store: &Store, mount: &Mount, name: &str) -> bool {
         Kind::Dir => {
             let mut copies = store.copies(name).map(|(_, copy)| copy).peekable();
             copies.peek().is_some()
-                && copies.all(|copy| copy.external_storage && (copy.portable || mount.shared_storage))
+                && copies
+                    .all(|copy| copy.external_storage && (copy.portable || mount.shared_storage))
         }
     }
 }
@@ -130,7 +136,8 @@ fn is_ready(store: &Store, node: NodeId) -> bool {
 /// Returns the nodes on which the service's tasks have started, and whether each task is live.
 fn task_nodes(store: &Store, service: &Service) -> impl Iterator<Item = (NodeId, bool)> {
     let tasks = store.service_tasks(service.id);
-    let started = tasks.filter(|one| one.state() >= TaskState::Running && one.state() != TaskState::Rejected);
+    let started =
+        tasks.filter(|one| one.state() >= TaskState::Running && one.state() != TaskState::Rejected);
     started.filter_map(|task| Some((task.node?, task.is_live())))
 }
 
@@ -146,14 +153,14 @@ fn describe(store: &Store, name: &str, location: Location, users: &Users<'_>) ->
             let nodes = users.iter().flat_map(|(service, mount)| {
                 task_nodes(store, service).map(move |(node, live)| (node, live && !mount.read_only))
             });
-            let (node, _) = nodes.chain(current.map(|node| (node, false))).max_by_key(|(node, writes)| {
-                (is_ready(store, *node), *writes, Some(*node) == current)
-            })?;
+            let (node, _) =
+                nodes.chain(current.map(|node| (node, false))).max_by_key(|(node, writes)| {
+                    (is_ready(store, *node), *writes, Some(*node) == current)
+                })?;
             (store.volume_on(name, node).or(old).or_else(|| store.volume_by_name(name)), node)
         }
     };
     let mut volume = match old {
-        Some(old) if old.running_operation().is_some() && old.is_unwritten() => return None,
         Some(old) if old.storage.backup_only => (**old).clone(),
         // The mount has become read-only or shared since a task claimed the record.
         Some(old) if is_abandoned(store, old, users) => (**old).clone(),

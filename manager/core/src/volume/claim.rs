@@ -37,7 +37,13 @@ pub(crate) fn claim(
         Some(old) if old.storage.backup_only => {
             let repository_name = old.storage.repository_name.clone();
             let storage = VolumeStorage { repository_name, ..VolumeStorage::default() };
-            Volume { storage, node: None, state: VolumeState::New, per_node: true, ..(**old).clone() }
+            Volume {
+                storage,
+                node: None,
+                state: VolumeState::New,
+                per_node: true,
+                ..(**old).clone()
+            }
         }
         Some(old) => (**old).clone(),
         None => Volume { per_node: true, ..Volume::new(name, context) },

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::{Feature, Timestamp, VolumeId};
 use shoal_proto::v1::{NodeState, TaskState, VolumeState, VolumeUser};
+use shoal_proto::{Feature, Timestamp, VolumeId};
 
 use super::placement::{is_unclaimed, newer_copy};
 use super::{copy_id, describe, mounts};
@@ -54,7 +54,8 @@ pub(crate) fn enqueue(store: &Store, event: &Event, queue: &mut BTreeSet<VolumeI
 pub(crate) fn run(store: &Store, id: VolumeId, context: &mut Context<'_>, changes: &mut Changes) {
     stop_outdated_tasks(store, id, context, changes);
     let Some(old) = store.volume(id) else { return };
-    if old.storage.backup_only && !old.is_unwritten() {
+    // The storage loop maintains these records, except for those that a failed restore has left.
+    if old.storage.backup_only && (!old.is_unwritten() || old.running_operation().is_some()) {
         return;
     }
     let mut volume = (**old).clone();

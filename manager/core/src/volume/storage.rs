@@ -23,7 +23,9 @@ pub(crate) fn is_affected_by(event: &Event) -> bool {
         }
         (_, Object::Service(new)) => mounts::of_service(new).next().is_some(),
         (Some(Object::Node(old)), Object::Node(new)) => old.status.state != new.status.state,
-        (Some(Object::Volume(old)), Object::Volume(new)) => is_external(new) || old.users != new.users,
+        (Some(Object::Volume(old)), Object::Volume(new)) => {
+            is_external(new) || old.users != new.users
+        }
         (Some(Object::Task(old)), Object::Task(new)) => {
             let named = mounts::of_task(&new.spec).filter(|mount| !mount.source.is_empty());
             old.state() < TaskState::Running
@@ -50,7 +52,8 @@ pub(crate) fn reconcile(
     for old in store.volumes().filter(|one| !one.storage.backup_only && !done.contains(&one.id)) {
         let declared = declaring_mount(store, old).and_then(|mount| mount.volume.as_ref());
         let options = declared.map_or(&old.storage.options, |declared| &declared.options);
-        if old.running_operation().is_none() && (lacks_name(old) || *options != old.storage.options) {
+        if old.running_operation().is_none() && (lacks_name(old) || *options != old.storage.options)
+        {
             let mut volume = (**old).clone();
             volume.storage.options.clone_from(options);
             volumes.push(volume);
@@ -61,7 +64,8 @@ pub(crate) fn reconcile(
         if lacks_name(&volume) {
             // Services on different nodes can have different data at the same path.
             let plain = volume.backup_name();
-            let is_taken = store.volumes_named(&volume.name).any(|one| one.storage.repository_name == plain);
+            let is_taken =
+                store.volumes_named(&volume.name).any(|one| one.storage.repository_name == plain);
             volume.storage.repository_name = match is_taken || !assigned.insert(plain.clone()) {
                 true => format!("{plain}-{}", volume.id),
                 false => plain,

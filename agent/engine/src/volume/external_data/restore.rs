@@ -43,7 +43,9 @@ struct Journal {
 impl Journal {
     fn read(staged: &Path) -> io::Result<Option<Self>> {
         match fs::read(staged.join(JOURNAL)) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 Ok(None)
             }
             text => Ok(Some(serde_json::from_slice(&text?)?)),
@@ -121,7 +123,8 @@ impl Volumes {
         let all = self.recorded_paths();
         let is_stopped = |service: &str| {
             let own = all.iter().filter(|(_, record)| record.name == name);
-            own.flat_map(|(_, record)| &record.users).any(|one| !one.former && one.service == service)
+            own.flat_map(|(_, record)| &record.users)
+                .any(|one| !one.former && one.service == service)
         };
         let separate = all.iter().filter(|(path, record)| {
             let has_backup = record.backup.as_ref().is_some_and(|own| own.succeeded_at.is_some());
@@ -143,7 +146,9 @@ impl Volumes {
     ) -> Result<bool, VolumeError> {
         // A file server that hangs must not delay the installation of plain volumes.
         let _swapping = staged.join(JOURNAL).exists().then(|| self.swapping.lock());
-        let Some(mut journal) = Journal::read(staged).map_err(at(staged))? else { return Ok(false) };
+        let Some(mut journal) = Journal::read(staged).map_err(at(staged))? else {
+            return Ok(false);
+        };
         self.attach(&journal.operation, name)?;
         let nested = self.nested_paths(name);
         loop {
@@ -161,7 +166,8 @@ impl Volumes {
         // The services must not find leftovers. The end of the operation tries again.
         let _ = self.discard_external(staged);
         if !self.record_of(copy_id).as_ref().is_some_and(is_backup_only) {
-            let mount_point = self.host_path(name).and_then(|_| mount_point_of(&journal.swap.target));
+            let mount_point =
+                self.host_path(name).and_then(|_| mount_point_of(&journal.swap.target));
             let _changing = self.changing();
             self.set_identity(&Identity { mount_point, ..Identity::new(name, copy_id) })?;
         }

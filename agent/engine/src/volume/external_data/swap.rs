@@ -52,7 +52,10 @@ impl Swap {
     pub(super) fn new_data(&self) -> io::Result<SafeDir> {
         open(&self.work.join(NEW)).map_err(|error| {
             let work = self.work.display();
-            io::Error::new(error.kind(), format!("cannot open the restored data in {work}: {error}"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot open the restored data in {work}: {error}"),
+            )
         })
     }
 

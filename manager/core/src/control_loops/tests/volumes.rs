@@ -1,5 +1,7 @@
 //! Tests that services stay with their volumes and host paths.
 
+mod storage;
+
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     Mount, MountType, NodeAvailability, TaskSpec, UpdateOrder, VolumeCopy, VolumeReplicas,

@@ -26,10 +26,9 @@ impl Request<'_> {
         let project_node = store.host(&mount.node_id).map(|node| node.id);
         let records = requirement.is_tracked.then(|| store.volumes_named(&name));
         let records = records.into_iter().flatten().filter(|one| !one.storage.backup_only);
-        let (records, of_other_slots): (Vec<_>, Vec<_>) =
-            records.partition(|record| {
-                requirement.slot.is_none_or(|slot| record.slot.unwrap_or(FIRST_SLOT) == slot)
-            });
+        let (records, of_other_slots): (Vec<_>, Vec<_>) = records.partition(|record| {
+            requirement.slot.is_none_or(|slot| record.slot.unwrap_or(FIRST_SLOT) == slot)
+        });
         let is_own = |record: &&&Arc<Volume>| record.user(&self.service.spec.name).is_some();
         let taken = of_other_slots.iter().filter(|record| record.slot.is_some() || is_own(record));
         requirement.excluded = taken.filter_map(|record| record.node).collect();
@@ -43,8 +42,12 @@ impl Request<'_> {
         }
         if !mount.node_id.is_empty() {
             // The files of a lost node may have been restored on another.
-            let is_up = store.host(&mount.node_id).is_some_and(|node| node.status.state() == NodeState::Ready);
-            if let Some(record) = self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked) {
+            let is_up = store
+                .host(&mount.node_id)
+                .is_some_and(|node| node.status.state() == NodeState::Ready);
+            if let Some(record) =
+                self.backup_record(mount).filter(|_| !is_up && !requirement.is_tracked)
+            {
                 return require_record(store, record, requirement);
             }
             let node = project_node.ok_or(Unavailable::ProjectNodeRemoved { name })?;
@@ -68,7 +71,8 @@ impl Request<'_> {
     fn follow_writer(&self, requirement: &mut Requirement) {
         let written = written_in_stack(self.store, self.service, &requirement.name, self.slot);
         let has_other_user = |record: &Arc<Volume>| {
-            !record.storage.backup_only && record.users.iter().any(|user| user.service != self.service.spec.name)
+            !record.storage.backup_only
+                && record.users.iter().any(|user| user.service != self.service.spec.name)
         };
         if written.contains(&requirement.name)
             || self.store.volumes_named(&requirement.name).any(has_other_user)

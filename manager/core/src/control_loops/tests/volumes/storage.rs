@@ -1,0 +1,134 @@
+//! Tests the records that backups need, and the advice after a node is lost.
+
+use shoal_proto::v1::{
+    BackupPolicy, ClusterState, StackVolume, VolumeOperationKind, VolumeOptions, VolumePhase,
+};
+use shoal_proto::volume::recovery_key::RecoveryKey;
+
+use super::*;
+use crate::store::{Object, Volume};
+use crate::volume_operation::backup::policy::use_repository;
+
+impl Leader {
+    fn with_backup_policy() -> Self {
+        let mut leader = Self::new(2);
+        let mut state =
+            ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+        use_repository(&mut state, "/backups", Vec::new(), &RecoveryKey::from_random([1; 32]));
+        state.backup.get_or_insert_default().policy = Some(BackupPolicy::default());
+        leader.store_object(crate::store::Cluster { meta: Default::default(), state });
+        leader
+    }
+
+    fn store_object(&mut self, object: impl Into<Object>) {
+        let events = self.cluster.put(object);
+        self.control.observe(&self.cluster.store, &events);
+        self.settle();
+    }
+
+    fn volume_record(&self, name: &str) -> Volume {
+        (**lookup::volume(&self.cluster.store, name).unwrap()).clone()
+    }
+
+    /// Makes a new copy on node 2 current, as the commit of an operation does.
+    fn relocate_volume(&mut self, name: &str) {
+        let mut record = self.volume_record(name);
+        let relocated = self.request(|store, context, changes| {
+            let copy_id = record.next_copy_id(host(store, 2), context);
+            record.relocate(host(store, 2), copy_id, VolumeState::Ready);
+            changes.update(context, record);
+            Ok::<_, ()>(())
+        });
+        relocated.unwrap();
+    }
+}
+
+#[test]
+fn network_volume_pins_nothing_and_its_restore_stops_all_users() {
+    let mut leader = Leader::with_backup_policy();
+    let mut spec = project(&[("db", 2, "share")]);
+    let options = [("type", "nfs"), ("device", "files:/share")];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let options = Some(VolumeOptions { options, ..VolumeOptions::default() });
+    mount_of(&mut spec, "db").volume.clone_from(&options);
+    leader.submit(&spec).unwrap();
+    assert_eq!(leader.cluster.store.volumes().count(), 0);
+
+    let (key, name, backup) = ("share".into(), "share".into(), Some(BackupPolicy::default()));
+    spec.volumes.push(StackVolume { key, name, options, backup, ..StackVolume::default() });
+    leader.submit(&spec).unwrap();
+    let (record, store) = (leader.volume_record("share"), &leader.cluster.store);
+    assert_eq!(record.storage.options["device"], "files:/share");
+    assert_eq!(leader.hosts_of(["t_db.1", "t_db.2"]).iter().sum::<u128>(), 3);
+    let node = record.node.unwrap();
+    assert_eq!(volume::check_removal(store, host(store, node.bits())), Ok(()));
+
+    let (mut operation, _) = leader.cluster.propose(|_, context, _| {
+        crate::volume_operation::new(VolumeOperationKind::Restore, node, context)
+    });
+    operation.set_phase(VolumePhase::Stopping);
+    operation.source_node_id = node.to_string();
+    leader.store_object(Volume { operation: Some(operation), ..record });
+    leader.assert_db_waits("waiting for the restore of volume share");
+    assert_eq!(leader.hosts_of(["t_db.1", "t_db.2"]), [0, 0]);
+}
+
+#[test]
+fn service_follows_its_restored_project_files() {
+    let mut leader = Leader::with_backup_policy();
+    let mut spec = project(&[("db", 1, "/srv/t/conf:ro")]);
+    mount_of(&mut spec, "db").node_id = NodeId::from_bits(1).to_string();
+    leader.submit(&spec).unwrap();
+    let repository = leader.volume_record("/srv/t/conf").backup_name();
+    leader.edit_host(1, |node| node.status.set_state(NodeState::Down));
+    leader.relocate_volume("/srv/t/conf");
+    assert_eq!(leader.hosts_of(["t_db.1"]), [2]);
+
+    // The record keeps its repository while the mount changes in both directions.
+    for read_only in [false, true] {
+        let mount = mount_of(&mut spec, "db");
+        (mount.read_only, mount.node_id) = (read_only, NodeId::from_bits(2).to_string());
+        leader.submit(&spec).unwrap();
+        assert_eq!(leader.volume_record("/srv/t/conf").backup_name(), repository);
+        assert_eq!(leader.hosts_of(["t_db.1"]), [2]);
+    }
+}
+
+#[test]
+fn equal_paths_on_two_nodes_have_separate_repositories() {
+    let mut leader = Leader::with_backup_policy();
+    let mut spec = project(&[("a", 1, "/data"), ("b", 1, "/data")]);
+    for (name, number) in [("a", 1), ("b", 2)] {
+        let placement = task_of(&mut spec, name).placement.get_or_insert_default();
+        placement.constraints.push(format!("node.id=={}", NodeId::from_bits(number)));
+    }
+    leader.submit(&spec).unwrap();
+    let [a, b] = ["/data@node-1", "/data@node-2"].map(|name| leader.volume_record(name));
+    assert_ne!(a.backup_name(), b.backup_name());
+}
+
+#[test]
+fn advice_after_a_lost_node_begins_with_the_backup() {
+    let mut leader = Leader::with_backup_policy();
+    leader.submit(&project(&[("db", 1, "data")])).unwrap();
+    leader.relocate_volume("data");
+    let mut record = leader.volume_record("data");
+    let moved_at = record.stale_copies[0].superseded_at.unwrap();
+    let after = |hours: i64| {
+        Some(shoal_proto::Timestamp { seconds: moved_at.seconds + hours * 3600, nanos: 0 })
+    };
+    record.backup.succeeded_at = after(70);
+    leader.store_object(record);
+    leader.edit_host(2, |node| {
+        node.status.set_state(NodeState::Down);
+        node.status.changed_at = after(73);
+    });
+    leader.assert_db_waits("bring the node back, or restore the backup of");
+    for (age, command) in
+        [("3 hours", "restore data --force"), ("3 days", "adopt data --node node-1")]
+    {
+        leader.assert_db_waits(&format!(
+            "({age} old when the node went down) with \"ctl volume {command}\""
+        ));
+    }
+}
