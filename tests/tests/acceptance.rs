@@ -3,6 +3,7 @@
 
 mod backup_faults;
 mod backup_pauses;
+mod backup_repositories;
 mod clone_from_backup;
 mod docker_builds;
 mod docker_compose;

@@ -10,3 +10,4 @@ pub(crate) mod moves;
 mod node_loss;
 mod project;
 mod replicas;
+mod snapshots;

@@ -9,18 +9,18 @@ use shoal_tests::{Agent, TestCluster, binary, serial_guard, skip, timeout_multip
 
 use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, helper_of, in_volume};
 
-fn repository(agent: &Agent) -> String {
+pub(super) fn repository(agent: &Agent) -> String {
     let dir = agent.dir().join("backups");
     fs::create_dir(&dir).unwrap();
     dir.display().to_string()
 }
 
-fn entries(dir: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
+pub(super) fn entries(dir: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
 /// Polls for longer than [`until`], because the condition needs several runs of restic.
-fn wait_for(what: &str, is_done: impl Fn() -> bool) {
+pub(super) fn wait_for(what: &str, is_done: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(150) * timeout_multiplier();
     while !is_done() {
         assert!(Instant::now() < deadline, "timed out waiting for: {what}");
@@ -28,7 +28,7 @@ fn wait_for(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
-fn signal(process: &Path, signal: &str) {
+pub(super) fn signal(process: &Path, signal: &str) {
     Command::new("kill").arg(signal).arg(process.file_name().unwrap()).status().unwrap();
 }
 

@@ -1,3 +1,4 @@
+mod backups;
 mod outages;
 mod planned_operations;
 mod routing;

@@ -186,3 +186,25 @@ pub fn record(
         changes.update(context, volume);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_are_weekly_by_default_and_retried_within_an_hour() {
+        let minutes = |cron: &str, error: &str| {
+            let status = BackupCheck {
+                scheduled_at: Some(Default::default()),
+                error: error.into(),
+                ..Default::default()
+            };
+            let policy = BackupPolicy { check_schedule: cron.into(), ..Default::default() };
+            let due =
+                Repository { name: String::new(), status, scheduled_by: Some(policy) }.due_at();
+            due.unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() / 60
+        };
+        assert_eq!([minutes("", ""), minutes("0 3 * * *", "")], [7 * 24 * 60, 180]);
+        assert_eq!([minutes("", "down"), minutes("5 * * * *", "down")], [60, 5]);
+    }
+}

@@ -78,3 +78,35 @@ pub(crate) fn record_result(
         known.truncate(MAX_MANUAL_REPOSITORIES);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::ClusterState;
+
+    use super::*;
+    use crate::testing::{Cluster, node};
+
+    #[test]
+    fn only_a_move_continues_a_history() {
+        let mut cluster = Cluster::default();
+        let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+        cluster.put(crate::store::Cluster { meta: Default::default(), state });
+        cluster.commit(|store, context, _| {
+            let mut volume = Volume::new("data", context);
+            for (kind, restored) in [
+                (Kind::Move, false),
+                (Kind::Import, false),
+                (Kind::Restore, true),
+                (Kind::Move, true),
+                (Kind::Move, true),
+            ] {
+                let before = volume.history().to_owned();
+                commit_copy(store, &mut volume, &node(1), kind, context);
+                assert_eq!(volume.history() == before, kind == Kind::Move);
+                assert_eq!(volume.backup.restored, restored);
+            }
+            volume.detach(VolumeState::Reset, context);
+            assert!(volume.history() == volume.copy_id && !volume.backup.restored);
+        });
+    }
+}
