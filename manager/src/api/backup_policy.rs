@@ -81,8 +81,9 @@ impl BackupPolicies for Api {
     async fn get_backup_policy(
         &self,
         request: Request<v1::GetBackupPolicyRequest>,
-    ) -> Result<Response<v1::BackupCoverage>, Status> {
-        Ok(Response::new(policy::coverage(&self.store_for(&request).await?)))
+    ) -> Result<Response<v1::GetBackupPolicyResponse>, Status> {
+        let coverage = Some(policy::coverage(&self.store_for(&request).await?));
+        Ok(Response::new(v1::GetBackupPolicyResponse { coverage }))
     }
 
     async fn remove_backup_policy(

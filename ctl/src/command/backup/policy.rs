@@ -141,8 +141,8 @@ pub(super) async fn run(client: &Client, command: Command) -> anyhow::Result<Exi
             }
         }
         Command::Show { format } => {
-            let coverage =
-                policies.get_backup_policy(GetBackupPolicyRequest {}).await?.into_inner();
+            let response = policies.get_backup_policy(GetBackupPolicyRequest {}).await?;
+            let coverage = response.into_inner().coverage.unwrap_or_default();
             match format.as_str() {
                 "json" => output::document(&output::api(&coverage))?,
                 _ => describe(&coverage).into_iter().try_for_each(output::line)?,
