@@ -691,6 +691,23 @@ impl ::prost::Name for GetBackupPolicyRequest {
         "/shoal.v1.GetBackupPolicyRequest".into()
     }
 }
+/// Response of BackupPolicies.GetBackupPolicy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetBackupPolicyResponse {
+    /// The policy and what it does not cover.
+    #[prost(message, optional, tag = "1")]
+    pub coverage: ::core::option::Option<BackupCoverage>,
+}
+impl ::prost::Name for GetBackupPolicyResponse {
+    const NAME: &'static str = "GetBackupPolicyResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetBackupPolicyResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetBackupPolicyResponse".into()
+    }
+}
 /// Request of BackupPolicies.RemoveBackupPolicy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveBackupPolicyRequest {}
@@ -903,7 +920,7 @@ pub mod backup_policies_client {
         pub fn get_backup_policy(
             &mut self,
             request: impl tonic::IntoRequest<super::GetBackupPolicyRequest>,
-        ) -> crate::grpc::Reply<'_, super::BackupCoverage>
+        ) -> crate::grpc::Reply<'_, super::GetBackupPolicyResponse>
         where
             T: Send,
             T::Future: Send,
@@ -971,7 +988,10 @@ pub mod backup_policies_server {
         async fn get_backup_policy(
             &self,
             request: tonic::Request<super::GetBackupPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::BackupCoverage>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetBackupPolicyResponse>,
+            tonic::Status,
+        >;
         /// Stops the policy's backups. The snapshots and the recovery key remain.
         async fn remove_backup_policy(
             &self,
@@ -1147,7 +1167,7 @@ pub mod backup_policies_server {
 crate::grpc::wire_message!(SetBackupPolicyRequest);
 crate::grpc::wire_message!(SetBackupPolicyResponse);
 crate::grpc::wire_message!(GetBackupPolicyRequest);
-crate::grpc::wire_message!(BackupCoverage);
+crate::grpc::wire_message!(GetBackupPolicyResponse);
 crate::grpc::wire_message!(RemoveBackupPolicyRequest);
 crate::grpc::wire_message!(RemoveBackupPolicyResponse);
 crate::grpc::wire_message!(GetBackupKeyRequest);
