@@ -23,6 +23,7 @@ mod server;
 mod services;
 mod stack_clone;
 mod stack_history;
+mod stack_restore;
 mod stacks;
 mod tokens;
 mod volume_operations;

@@ -8,6 +8,7 @@ mod control;
 mod driver;
 mod jobs;
 mod liveness;
+mod restores;
 mod rollouts;
 mod trace;
 
@@ -46,6 +47,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         always("control", Box::new(control::ControlLoop::new())),
+        always("restores", Box::<restores::RestoreLoop>::default()),
         always("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env))),

@@ -5,6 +5,7 @@
 
 mod dump;
 mod error;
+mod load;
 mod locks;
 mod restic;
 mod retention;
@@ -24,6 +25,7 @@ use shoal_proto::volume::snapshot::{SelectError, select};
 use super::helper::MountAccess;
 use super::node::Node;
 pub(crate) use error::BackupError;
+pub(crate) use load::{Staged, load};
 use restic::Restic;
 pub(crate) use save::{Backup, Source};
 pub(crate) use scratch::remove_leftovers;

@@ -32,8 +32,8 @@ use tracing::{Instrument, Span};
 
 pub(crate) use assignments::{Assigned, mtu};
 pub use cleanup::collect_garbage;
-pub(crate) use cleanup::{purge_files, release_run};
-pub(crate) use container::{effective_spec, labels, name, settings};
+pub(crate) use cleanup::{purge_files, release, release_run};
+pub(crate) use container::{effective_spec, image_with, labels, name, settings};
 pub(crate) use events::emit_event;
 pub(crate) use stop::stop_manually;
 pub(crate) use template::expand_templates;

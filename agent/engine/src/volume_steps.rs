@@ -5,7 +5,7 @@
 //! container can mount, until the managers have committed them.
 
 mod archive;
-mod backup;
+mod restore;
 mod capture;
 mod chunks;
 mod copy;

@@ -11,6 +11,7 @@ mod history;
 mod plan;
 mod project_source;
 mod push;
+mod restore;
 mod rollout;
 mod source_id;
 mod variables;
@@ -54,6 +55,8 @@ pub(crate) enum Command {
     History(history::History),
     /// Restore a stack's services, images, configs and secrets from an earlier revision
     Rollback(history::Rollback),
+    /// Return a stack's revision, images and data to a backup
+    Restore(restore::Restore),
     /// Stop one or more stacks, dependents first, keeping their replica counts, data and logs
     Stop(service::run_state::Stacks),
     /// Start one or more stopped stacks in dependency order
@@ -150,6 +153,7 @@ pub(super) async fn run(
         Command::Deploy(args) => deploy::run(client, &args, read(loaded)?).await,
         Command::Plan(args) => args.run(client, read(loaded)?).await,
         Command::History(args) => args.run(client).await,
+        Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
         Command::Stop(args) => args.set(client, RunState::Stopped).await,
         Command::Start(args) => args.set(client, RunState::Started).await,

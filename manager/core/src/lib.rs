@@ -35,6 +35,7 @@ pub mod secrets_configs;
 pub mod settings;
 pub mod stack_clone;
 pub mod stack_history;
+pub mod stack_restore;
 pub mod stack_rollout;
 pub mod standalone_container;
 pub mod store;

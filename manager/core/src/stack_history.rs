@@ -22,7 +22,7 @@ use shoal_proto::v1::{
 };
 
 pub use plan::{PlanOptions, plan};
-pub(crate) use rollback::unrestored_paths;
+pub(crate) use rollback::{restored_spec, unrestored_paths};
 pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
 
 use crate::clock_random::Context;
@@ -196,6 +196,12 @@ pub fn compare(old: Option<&StackRevision>, new: &StackRevision, reveal: bool) -
     let empty = StackSpec::default();
     let sources = [old.and_then(|old| old.source.as_ref()), new.source.as_ref()];
     diff::between(old.map_or(&empty, |old| &old.snapshot), &new.snapshot, sources, reveal)
+}
+
+/// Describes in one line how the stack `name` differs between two states of the store.
+pub(crate) fn describe_changes(before: &Store, after: &Store, name: &str) -> String {
+    let [old, new] = [before, after].map(|store| snapshot::take(store, name));
+    if diff::is_empty(&old, &new) { "unchanged".to_owned() } else { diff::describe(&old, &new) }
 }
 
 fn project(source: Option<&StackSource>) -> Option<&ComposeProject> {

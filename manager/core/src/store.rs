@@ -21,6 +21,7 @@ mod object;
 mod recovery;
 mod reference;
 mod reservations;
+mod restore;
 mod routes;
 mod stack_revision;
 mod token;
@@ -51,6 +52,7 @@ pub use object::{
 };
 pub use recovery::PausedError;
 pub use reservations::Reserved;
+pub use restore::Restore;
 pub use stack_revision::{StackRevision, StackRevisionId};
 pub use token::Token;
 pub use unique_keys::Claim;

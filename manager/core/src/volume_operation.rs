@@ -7,10 +7,12 @@
 
 pub mod backup;
 mod copy;
+mod batch;
 mod error;
 mod group;
 mod machine;
 mod request;
+pub mod restore;
 pub mod steps;
 
 use std::collections::BTreeSet;
@@ -23,6 +25,7 @@ use shoal_proto::v1::{
 use shoal_proto::{NodeId, VolumeId};
 
 pub use copy::start_copy;
+pub(crate) use batch::Batch;
 pub use error::OperationError;
 pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
@@ -150,7 +153,7 @@ fn bounded(result: &BackupResult) -> BackupResult {
     }
 }
 
-/// Abandons an operation. Its volumes keep their data, and their users start again.
+/// Abandons an operation with its batch. The volumes keep their data, and their users start again.
 ///
 /// # Errors
 ///
@@ -161,13 +164,13 @@ pub fn cancel(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
-    let (operation, volumes) = find(store, id)?;
+    let (operation, _) = find(store, id)?;
     match operation.phase() {
         VolumePhase::Committed | VolumePhase::Succeeded => {
             return Err(OperationError::Committed(operation.kind()));
         }
         VolumePhase::Failed => {}
-        _ => machine::abandon(&volumes, operation, &OperationError::Canceled, context, changes),
+        _ => Batch::find(store, batch::id(operation)).abandon(&OperationError::Canceled, context, changes),
     }
     Ok(())
 }
@@ -209,12 +212,12 @@ fn find<'a>(store: &'a Store, id: &str) -> Result<Group<'a>, OperationError> {
     by_operation(store.volumes().filter(has_id)).pop().ok_or(OperationError::Unknown)
 }
 
-fn node_name(store: &Store, id: &str) -> String {
+pub(crate) fn node_name(store: &Store, id: &str) -> String {
     let node = id.parse().ok().and_then(|id| store.node(id));
     node.map_or(id, |node| &node.spec.name).to_owned()
 }
 
-fn epoch(store: &Store) -> u64 {
+pub(crate) fn epoch(store: &Store) -> u64 {
     store.cluster().map_or(0, |cluster| cluster.state.epoch)
 }
 

@@ -9,7 +9,7 @@ use shoal_core::{deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
+    CloneStackRequest, CloneStackResponse, GetStackRestoreRequest, RestoreStackRequest, StackRestore, ClusterVolume, GetDeployStateRequest,
     GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRevisionRequest,
     GetStackRevisionResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
     PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest, ReleaseReservationsResponse,
@@ -88,6 +88,16 @@ impl Stacks for Api {
         request: Request<RollbackStackRequest>,
     ) -> Reply<RollbackStackResponse> {
         self.handle_rollback_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn restore_stack(&self, request: Request<RestoreStackRequest>) -> Reply<StackRestore> {
+        self.handle_restore_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_stack_restore(&self, request: Request<GetStackRestoreRequest>) -> Reply<StackRestore> {
+        let (store, name) = (self.store().await?, request.into_inner().stack);
+        let found = store.latest_restore(&name).map(|one| Response::new(one.status.clone()));
+        found.ok_or_else(|| Status::not_found(format!("stack {name} has no recent restore")))
     }
 
     async fn get_deploy_state(

@@ -65,10 +65,12 @@ pub(crate) enum BackupError {
     #[error("the repository has no snapshot with the full ID {0:.64}")]
     NoSnapshot(String),
     #[error(
-        "snapshot {0:.8} is a dump, which cannot replace a volume's files; restore it with --as \
-         NEW_VOLUME and then load it, as \"ctl volume restore --help\" shows"
+        "snapshot {0:.8} is a dump; add \"load\" beside \"dump\" in x-shoal-backup and deploy the \
+         stack, or restore the dump as a file with --as NEW_VOLUME"
     )]
     IsDump(String),
+    #[error("cannot load the dump of {volume}: {reason}")]
+    Load { volume: String, reason: String },
     #[error("no space left on the node's disk for the restored files; free space or use --node")]
     DiskFull,
     #[error("timed out after {0:?}; if the backup needs longer, raise x-shoal-backup.timeout")]

@@ -20,7 +20,7 @@ use crate::node::Node;
 
 /// restic's exit code after it has created a snapshot that lacks unreadable files.
 const EXIT_INCOMPLETE: i32 = 3;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// The files of a snapshot.
 pub(crate) struct Source<'a> {

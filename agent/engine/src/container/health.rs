@@ -187,7 +187,8 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
     }
 }
 
-async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
+/// Runs the check once. Returns its output if it fails.
+pub(crate) async fn probe(node: &Node, id: &str, check: &Check) -> Result<(), String> {
     let (started_at, outcome) = loop {
         until_paused(node, id, false).await;
         let started_at = Some(timestamp(SystemTime::now()));

@@ -45,7 +45,7 @@ async fn run_blocking<E: Display + Send + 'static>(
 }
 
 /// Deletes a container and its interfaces, ports, mounts and writable layer. Keeps the log.
-pub(super) async fn release(node: &Node, task: &str) {
+pub(crate) async fn release(node: &Node, task: &str) {
     release_run(node, task).await;
     log_failure(task, "writable layer", remove_layer(node, task).await);
 }

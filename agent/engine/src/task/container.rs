@@ -113,23 +113,28 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
             return Ok(image);
         }
     }
+    image_with(node, task, node.task_registry_auth(task)).await.map_err(rejected)
+}
+
+/// Resolves or pulls the image of a task's spec, with the registry logins in `auth`.
+pub(crate) async fn image_with(node: &Node, task: &Task, auth: RegistryCredentials) -> anyhow::Result<Image> {
     let spec = task.spec();
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(spec, &host::platform());
     let origin = spec.image_origin();
     let name = spec.container().image.clone();
-    let local = container::image_mounts::resolve_local(node, &name).await.map_err(rejected)?;
+    let local = container::image_mounts::resolve_local(node, &name).await?;
     let matches_platform =
         |image: &Image| platform.as_ref().is_none_or(|one| one.rank(&image.platform).is_some());
     let local = local.filter(matches_platform);
     let is_new = local.is_none();
-    let reference = || Reference::from_str(&name).map_err(rejected);
-    let credentials = credentials(node, task, &name).for_origin(origin);
+    let reference = || Reference::from_str(&name);
+    let credentials = container::image_mounts::limited(auth, &task.image_limits, &name).for_origin(origin);
     match (pull, local) {
         (PullPolicy::Never, None) => {
-            return Err(TaskError::Rejected(format!(
+            anyhow::bail!(
                 "image {name} is not on this node, and the pull policy is never"
-            )));
+            );
         }
         (_, Some(image)) => {
             let is_usable = pull != PullPolicy::Always || {
@@ -137,7 +142,7 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
                 after.zip(age).is_some_and(|(after, age)| age < after)
             };
             if is_usable {
-                node.images.authorize(&image.id, &name, &credentials).await.map_err(rejected)?;
+                node.images.authorize(&image.id, &name, &credentials).await?;
                 return Ok(image);
             }
         }
@@ -146,10 +151,10 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
     let image =
-        node.images.pull(&reference, &platform, &credentials, |_| {}).await.map_err(rejected)?;
+        node.images.pull(&reference, &platform, &credentials, |_| {}).await?;
     // Do not retag an existing image, whose tag may have moved to a newer one.
     if is_new && !task.untrusted_tag {
-        node.images.adopt_tag(&reference).await.map_err(rejected)?;
+        node.images.adopt_tag(&reference).await?;
     }
     Ok(image)
 }

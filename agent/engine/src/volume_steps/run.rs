@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
 use tokio::time::{sleep, timeout};
 
-use super::{Job, StepError, archive, backup, copy, save, target};
+use super::{Job, StepError, archive, restore, copy, save, target};
 use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.
@@ -40,7 +40,7 @@ async fn work(job: &Job) -> Result<String, StepError> {
             save::back_up(job).await
         }
         VolumeOperationKind::Copy => copy::fill(job).await.map(|()| String::new()),
-        VolumeOperationKind::Restore => backup::restore(job).await,
+        VolumeOperationKind::Restore => restore::stage(job).await,
         VolumeOperationKind::Unspecified => Err(StepError::NotAssigned),
     }
 }

@@ -102,11 +102,8 @@ pub(crate) struct Snapshots {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ctl volume restore shop_data\n  ctl volume restore shop_data 4f2a91c0 --node \
-                  node-2\n\nTo restore a dump, stop the database's clients and load the dump into an empty \
-                  database:\n  ctl volume restore shop_data --as shop_dump\n  ctl service scale shop_db=0\n  \
-                  ctl volume reset shop_data\n  ctl service scale shop_db=1\n  \
-                  ctl volume export shop_dump | tar -xO | ctl exec -i shop_db psql \
-                  -U postgres"
+                  node-2\n\nA dump is loaded with the load command of the volume's x-shoal-backup. To restore all volumes \
+                  of a stack with its revision, use \"ctl stack restore\"."
 )]
 pub(crate) struct Restore {
     #[command(flatten)]
@@ -120,6 +117,9 @@ pub(crate) struct Restore {
     /// Restore into another volume and leave the original unchanged
     #[arg(long = "as", value_name = "VOLUME", value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
+    /// Do not load a dump, but restore it as the file "dump" in the new volume
+    #[arg(long, requires = "name")]
+    no_load: bool,
     /// Do not prompt before replacing an existing volume
     #[arg(short, long)]
     force: bool,
@@ -191,6 +191,7 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
         snapshot: if args.snapshot == "latest" { String::new() } else { args.snapshot },
         name: name.clone(),
         replace: false,
+        skip_load: args.no_load,
     };
     let started = match client.control.restore_volume(request.clone()).await {
         Err(status) if status.code() == Code::AlreadyExists => {
@@ -216,6 +217,8 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
     let snapshot = short_id(ended.operation.as_ref().map_or("", |operation| &operation.outcome));
     let node = &ended.target_node_name;
     output::line(format_args!("Restored snapshot {snapshot} to volume {name} on {node}"))?;
+    let results = ended.operation.iter().flat_map(|operation| operation.results.values());
+    results.for_each(|result| output::warnings(&result.warnings));
     let missing = left_behind(client, &ended).await?;
     if missing.is_empty() {
         return wait_for_users(client, &ended).await;

@@ -97,6 +97,7 @@ impl Policy<'_> {
         let check_parent = |key| self.check_owner(&self.object(key).ok_or_else(denied)?);
         match object {
             Object::Stack(stack) => self.require_stack(&stack.spec.name),
+            Object::Restore(restore) => self.require_stack(&restore.status.stack),
             Object::StackRevision(revision) => check_parent(Key::Stack(revision.id.stack)),
             Object::Service(one) => self.require_owner(one.stack, "service", &one.spec.name),
             Object::Revision(revision) => check_parent(Key::Service(revision.id.service)),

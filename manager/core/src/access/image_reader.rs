@@ -143,6 +143,22 @@ pub(crate) fn task_image_limits(store: &Store, task: &Task) -> Vec<ImageLimit> {
     let mut limits: Vec<_> = service.image_limits.iter().filter(is_used).cloned().collect();
     // The lists are long in a large cluster, and a running task has resolved its images.
     if task.state() < TaskState::Running {
+        complete_readers(store, &mut limits);
+    }
+    limits
+}
+
+/// Gives the containers that load dumps the same limits as a starting task.
+pub(crate) fn limit_loader_images(store: &Store, steps: &mut v1::VolumeSteps) {
+    for encoded in steps.steps.iter_mut().flat_map(|step| step.loaders.values_mut()) {
+        let mut loader = v1::DumpLoader::decode(&encoded[..]).unwrap_or_default();
+        complete_readers(store, &mut loader.task.get_or_insert_default().image_limits);
+        *encoded = loader.encode_to_vec();
+    }
+}
+
+/// Adds the parts of the readers that depend on the cluster state.
+fn complete_readers(store: &Store, limits: &mut [ImageLimit]) {
         for reader in limits.iter_mut().filter_map(|limit| limit.reader.as_mut()) {
             let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
             let access = Access { role, stacks, ..Access::default() };
@@ -150,6 +166,4 @@ pub(crate) fn task_image_limits(store: &Store, task: &Task) -> Vec<ImageLimit> {
             let current = Policy::new(store, &access).for_user(&reader.user).image_reader();
             *reader = ImageReader { grants, ..current };
         }
-    }
-    limits
 }

@@ -71,6 +71,7 @@ impl Policy<'_> {
                 lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
             }
             "SetStackRunState" => lookup::stack(self.store, &target(message)?)?.spec.name.clone(),
+            "RestoreStack" | "GetStackRestore" => target(message)?,
             "DeployStack" => nested_target(message)?,
             "PlanStack" => {
                 let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();

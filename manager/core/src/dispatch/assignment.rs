@@ -9,7 +9,7 @@ use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, AssignmentChange, TaskState};
 use shoal_proto::{NodeId, PayloadId, TaskId, VolumeId};
 
-use crate::access::task_image_limits;
+use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -52,7 +52,8 @@ impl Assignments {
         let payloads = used.chain(logins).filter_map(|id| store.payload(id));
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
         let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
-        let volume_steps = crate::volume_operation::steps::for_node(store, node);
+        let mut volume_steps = crate::volume_operation::steps::for_node(store, node);
+limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
         let local =

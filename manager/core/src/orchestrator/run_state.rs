@@ -62,7 +62,7 @@ pub(crate) fn dependencies<'a>(
 }
 
 /// Returns the tasks that a stop waits for. An unreachable node stops its tasks when it returns.
-pub(super) fn remaining<'a>(
+pub(crate) fn remaining<'a>(
     store: &'a Store,
     service: &Service,
 ) -> impl Iterator<Item = &'a Arc<Task>> {

@@ -140,7 +140,7 @@ fn secrets_changed_by<'a>(store: &Store, spec: &'a StackSpec) -> impl Iterator<I
 }
 
 /// Returns the spec that the rollback deploys, and notes on what it keeps.
-fn restored_spec(
+pub(crate) fn restored_spec(
     store: &Store,
     revision: &StackRevision,
     options: RollbackOptions,

@@ -22,6 +22,7 @@ use super::convert::ConvertError;
 use super::object::{
     Cluster, Container, Meta, Network, Node, Payload, Revision, RevisionId, Service, Stack, Task,
 };
+use super::restore::Restore;
 use super::stack_revision::{StackRevision, StackRevisionId};
 use super::token::Token;
 use super::volume::Volume;
@@ -208,6 +209,8 @@ kinds! {
     Volume(one: VolumeId = one.id) volumes "volume ";
     /// A backup of the cluster or a stack.
     BackupRun(one: BackupId = one.id) backup_runs "backup run ";
+    /// A restore of a stack.
+    Restore(one: StackId = one.id) restores "restore ";
     /// An active alert.
     Alert(one: AlertId = one.id) alerts "alert ";
     /// A resolved alert.

@@ -13,6 +13,7 @@ pub(crate) fn for_object(object: &Object) -> Vec<Key> {
         | Object::Cluster(_)
         | Object::Token(_)
         | Object::Node(_)
+        | Object::Restore(_)
         | Object::Stack(_)
         | Object::Volume(_) => Vec::new(),
         Object::Network(network) => {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSource, BackupStatus,
-    NodeState, ReadSnapshotsRequest, RestoreVolumeRequest, VolumeOperation,
+    NodeState, ReadSnapshotsRequest,  VolumeOperation,
     VolumeOperationKind as Kind, VolumePhase,
 };
 
@@ -25,7 +25,7 @@ pub(crate) use schedule::BackupScheduler;
 
 pub(super) use history::record_result;
 
-use super::request::volume_to_fill;
+pub use super::restore::start_restore;
 use super::{OperationError, new, start};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
@@ -50,33 +50,6 @@ pub fn start_backup(
     begin(store, (**volume).clone(), policy, "", context, changes).map(|started| started.id)
 }
 
-/// Starts restoring a snapshot into a new copy of a volume. Returns the operation ID.
-///
-/// # Errors
-///
-/// Fails if there is no valid repository, the request does not allow existing data to be replaced,
-/// or the volume's users cannot run on the node.
-pub fn start_restore(
-    store: &Store,
-    request: &RestoreVolumeRequest,
-    context: &mut Context<'_>,
-    changes: &mut Changes,
-) -> Result<String, OperationError> {
-    let source = request.source.clone().unwrap_or_default();
-    let (original, repository) = locate(store, &source)?;
-    let name = if request.name.is_empty() { &source.volume } else { &request.name };
-    let volume = volume_to_fill(store, name, request.replace, context)?;
-    let node = reading_node(store, &source, [Some(&volume), original].into_iter().flatten())?;
-    let mut operation = new(Kind::Restore, node.id, context);
-    operation.backup = Some(BackupJob {
-        policy: Some(BackupPolicy { repository: Some(repository), ..BackupPolicy::default() }),
-        snapshot: request.snapshot.clone(),
-        accept_dump: *name != source.volume && volume.users.is_empty(),
-    });
-    start(store, volume, &operation, context, changes)?;
-    Ok(operation.id)
-}
-
 /// Returns the node that can list the snapshots of a volume, and the request to send to it.
 ///
 /// # Errors
@@ -93,7 +66,7 @@ pub fn snapshot_query<'a>(
 }
 
 /// Returns the record of the source volume, if this cluster has one, and the volume's repository.
-fn locate<'a>(
+pub(super) fn locate<'a>(
     store: &'a Store,
     source: &BackupSource,
 ) -> Result<(Option<&'a Volume>, BackupRepository), OperationError> {
@@ -108,7 +81,7 @@ fn locate<'a>(
 }
 
 /// Returns the requested node, or else the first node of `volumes` that is up, or else the default.
-fn reading_node<'a, 'v>(
+pub(super) fn reading_node<'a, 'v>(
     store: &'a Store,
     source: &BackupSource,
     volumes: impl Iterator<Item = &'v Volume>,

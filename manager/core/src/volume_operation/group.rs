@@ -51,7 +51,7 @@ pub(super) fn closure(store: &Store, volumes: &[Arc<Volume>]) -> Vec<Arc<Volume>
 }
 
 /// Returns whether one task, or two co-located tasks, use both volumes.
-fn are_tied(store: &Store, a: &Volume, b: &Volume) -> bool {
+pub(super) fn are_tied(store: &Store, a: &Volume, b: &Volume) -> bool {
     let services = |volume: &Volume| -> BTreeSet<&str> {
         let users = volume.services().filter_map(|name| store.service_by_name(name));
         let users = users.filter(|service| !service.is_global());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_proto::v1::VolumePhase::{self, Committed, Failed, Offline, Online, Stopping, Succeeded};
 use shoal_proto::v1::{TaskState, VolumeOperation, VolumeOperationKind as Kind, VolumeState};
 
-use super::{OperationError, by_operation, epoch, group, node_name, ready_node};
+use super::{Batch, OperationError, by_operation, epoch, group, node_name, ready_node};
 use crate::clock_random::Context;
 use crate::orchestrator::stop;
 use crate::store::{Changes, Node, Store, Volume};
@@ -35,20 +35,29 @@ pub(crate) fn reconcile(store: &Store, context: &mut Context<'_>, changes: &mut 
     for (operation, volumes) in by_operation(store.busy_volumes()) {
         if operation.phase() == Committed {
             complete(&volumes, operation, context, changes);
-        } else if let Err(error) = advance(store, &volumes, operation, context, changes) {
-            abandon(&volumes, operation, &error, context, changes);
+        }
+    }
+    // A stack's restore advances its own batch, together with the stack.
+    for (_, batch) in Batch::all(store).iter().filter(|(id, _)| store.restore_plan(id).is_none()) {
+        let advanced = batch.poll(store, context, changes).and_then(|is_done| match is_done {
+            true => batch.advance(store, context, changes),
+            false => Ok(()),
+        });
+        if let Err(error) = advanced {
+            batch.abandon(&error, context, changes);
         }
     }
 }
 
-/// Advances an operation that has not committed, or returns why it must be abandoned.
-fn advance(
+/// Returns whether an operation that has not committed has finished its phase, or why it must be
+/// abandoned.
+pub(super) fn poll(
     store: &Store,
     volumes: &[Arc<Volume>],
     operation: &VolumeOperation,
-    context: &mut Context<'_>,
+    context: &Context<'_>,
     changes: &mut Changes,
-) -> Result<(), OperationError> {
+) -> Result<bool, OperationError> {
     if !operation.error.is_empty() {
         return Err(OperationError::Step(operation.error.clone()));
     }
@@ -58,15 +67,26 @@ fn advance(
     }
     let target = check_nodes(store, volumes, operation)?;
     if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
-        return Ok(());
+        return Ok(false);
     }
     let has_no_step =
         operation.phase() == Stopping && ready_node(store, &operation.source_node_id).is_none();
     if !operation.step_done && !has_no_step {
-        return Ok(());
+        return Ok(false);
     }
     // Services and nodes may have changed since the operation started.
-    group::check_target(store, volumes, target)?;
+    group::check_target(store, volumes, target).map(|()| true)
+}
+
+/// Starts the next phase of an operation. It cannot fail once [`poll`] has returned `true`.
+pub(super) fn advance(
+    store: &Store,
+    volumes: &[Arc<Volume>],
+    operation: &VolumeOperation,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<(), OperationError> {
+    let target = check_nodes(store, volumes, operation)?;
     let phase = next_phase(operation.kind(), operation.phase());
     let next = VolumeOperation { phase: phase.into(), step_done: false, ..operation.clone() };
     let next = super::backup::begin::reroute(next);

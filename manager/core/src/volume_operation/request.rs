@@ -91,7 +91,7 @@ pub(super) fn volume_to_fill(
 }
 
 /// Returns the other nodes that accept tasks, the least busy first.
-fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
+pub(super) fn candidates<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Arc<Node>> {
     let mut nodes: Vec<&Arc<Node>> = store.nodes().collect();
     nodes.retain(|node| {
         Some(node.id) != volume.node

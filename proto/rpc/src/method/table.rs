@@ -253,6 +253,8 @@ const STACKS: &[Method] = &[
     rpc("GetStackRevision", Operator, Manager).idempotent().deployer(),
     rpc("PlanStack", Operator, Manager).idempotent().deployer(),
     rpc("RollbackStack", Operator, Leader).deployer(),
+    rpc("RestoreStack", Operator, Leader).deployer(),
+    rpc("GetStackRestore", Operator, Manager).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
     rpc("ReleaseReservations", Operator, Leader),
     rpc("CloneStack", Operator, Leader),

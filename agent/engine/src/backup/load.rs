@@ -1,0 +1,148 @@
+//! Loads a dump into the new copy of a volume (docs/internals/decisions/0094).
+//!
+//! The database runs in a temporary container that has no network and can write to no current data.
+//! A load that fails or is canceled therefore changes nothing.
+
+mod database;
+mod mounts;
+mod readiness;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use shoal_proto::api::time::std_duration;
+use shoal_proto::v1::{BackupDump, BackupPolicy, DumpLoader};
+use shoal_runtime::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecRequest};
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
+
+use super::save::DEFAULT_TIMEOUT;
+use super::{BackupError, until_disk_full};
+use crate::container::health::failure;
+use crate::container::send_signal;
+use crate::node::Node;
+use database::Database;
+
+/// Maximum bytes to keep from the end of a process's output.
+const MAX_OUTPUT_BYTES: usize = 600;
+const CHUNK_BYTES: usize = 64 << 10;
+/// Time for the database to write out what it has loaded, unless its grace period is longer.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The volumes of a restore.
+#[derive(Clone)]
+pub(crate) struct Staged {
+    /// The volume that receives the dump. Its directory must be empty.
+    pub(crate) target: String,
+    /// The directories of the new copies, by volume name.
+    pub(crate) dirs: BTreeMap<String, PathBuf>,
+}
+
+/// Starts the database, passes `dump` to the policy's `load` command, and stops the database.
+/// Returns a warning with the command's error output, if any.
+pub(crate) async fn load(
+    node: &Node,
+    (policy, loader): (&BackupPolicy, DumpLoader),
+    staged: Staged,
+    dump: File,
+) -> Result<Option<String>, BackupError> {
+    let (volume, command) = (staged.target.clone(), policy.load.clone().unwrap_or_default());
+    let dir = staged.dirs.get(&volume).cloned().unwrap_or_default();
+    let limit = policy.timeout.as_ref().map_or(DEFAULT_TIMEOUT, std_duration);
+    let work = async {
+        let (database, output) =
+            Database::start(node, loader, staged).await.context("the database did not start")?;
+        run(&database, output, &command, dump).await
+    };
+    let errors = tokio::select! {
+        done = timeout(limit, work) => done.map_err(|_| BackupError::Timeout(limit))?,
+        () = until_disk_full(&dir) => return Err(BackupError::DiskFull),
+    };
+    let errors = errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
+    let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
+    Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported: {errors}")))
+}
+
+async fn run(
+    database: &Database,
+    output: ConsoleReader,
+    command: &BackupDump,
+    dump: File,
+) -> anyhow::Result<String> {
+    let mut exited = std::pin::pin!(wait(database, output, true));
+    let loaded = async {
+        readiness::wait(database).await;
+        execute(database, command, dump).await
+    };
+    let errors = tokio::select! {
+        biased;
+        exit = &mut exited => {
+            let (code, output) = exit?;
+            bail!("the database ended with {}", failure(code, &output));
+        }
+        loaded = loaded => loaded?,
+    };
+    // A placeholder such as `sleep` has nothing to write out, and as PID 1 it would never stop.
+    let (number, grace) = database.stop;
+    let signal = if database.handles(number) { number } else { nix::libc::SIGKILL };
+    send_signal(&database.node.runtime, &database.id, signal).await?;
+    let stopped = timeout(grace.max(STOP_TIMEOUT), exited).await;
+    let (code, output) = stopped.map_err(|_| anyhow!("the database did not stop; check its stop_signal"))??;
+    ensure!([0, 128 + signal].contains(&code), "the database stopped with {}", failure(code, &output));
+    Ok(errors)
+}
+
+/// Runs the command with the dump as its input. Returns the end of its error output.
+async fn execute(database: &Database, command: &BackupDump, dump: File) -> anyhow::Result<String> {
+    let request = ExecRequest {
+        args: command.command.clone(),
+        user: command.user.clone(),
+        stdin: true,
+        mode: ExecMode::Attach,
+        ..ExecRequest::default()
+    };
+    let (_, output, mut input) = database.node.runtime.exec_attached(&database.id, request).await?;
+    let (code, errors) = tokio::select! {
+        exit = wait(database, output, false) => exit?,
+        Err(error) = feed(dump, &mut input) => return Err(error).context("cannot read the dump"),
+    };
+    ensure!(code == 0, "the load command ended with {}", failure(code, &errors));
+    Ok(errors)
+}
+
+/// Sends the dump until it ends or the command has exited, whose status then tells the result.
+async fn feed(dump: File, input: &mut ConsoleWriter) -> std::io::Result<()> {
+    let mut dump = tokio::fs::File::from_std(dump);
+    loop {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        let is_end = dump.read_buf(&mut chunk).await? == 0;
+        let message = if is_end { ConsoleInput::Close } else { ConsoleInput::Data(chunk) };
+        if input.send(&message).await.is_err() || is_end {
+            return Ok(());
+        }
+    }
+}
+
+/// Returns a process's exit code and the end of its output, without the values of secrets.
+async fn wait(
+    database: &Database,
+    mut output: ConsoleReader,
+    with_stdout: bool,
+) -> anyhow::Result<(i32, String)> {
+    let mut tail = Vec::new();
+    loop {
+        match output.next().await?.context("lost the connection to the container")? {
+            ConsoleEvent::Stdout(_) if !with_stdout => {}
+            ConsoleEvent::Stdout(data) | ConsoleEvent::Stderr(data) => {
+                tail.extend(data);
+                tail.drain(..tail.len().saturating_sub(MAX_OUTPUT_BYTES));
+            }
+            ConsoleEvent::Exited(exit) => {
+                return Ok((exit.code, database.node.payloads.redact(&database.id, &tail)));
+            }
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The temporary container that runs a database while its dump is loaded.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use oci_spec::image::Config;
+use prost::Message;
+use shoal_image::Image;
+use shoal_proto::TaskId;
+use shoal_proto::v1::{ContainerSpec, DumpLoader, LogDriver, PayloadReference, RegistryAuth, Task};
+use shoal_runtime::{ConsoleReader, ConsoleWriter};
+
+use super::super::scratch::Scratch;
+use super::Staged;
+use super::mounts::{self, Mounts};
+use crate::container::health::Check;
+use crate::container::{self, CreateParams, Sandbox, UnknownMode};
+use crate::host::random_bits;
+use crate::node::Node;
+use crate::task::{self, secrets_configs};
+
+/// A running database. It is killed and removed when this is dropped or the agent exits.
+pub(super) struct Database {
+    pub(super) node: Node,
+    pub(super) id: String,
+    pub(super) pid: u32,
+    pub(super) health_check: Option<Check>,
+    /// Whether the container has an entrypoint or exposes a port, as the images of servers do.
+    pub(super) is_server: bool,
+    /// The stop signal and the grace period.
+    pub(super) stop: (i32, Duration),
+    /// The shim kills the container when its streams close.
+    input: Option<ConsoleWriter>,
+    scratch: Option<Scratch>,
+}
+
+impl Database {
+    /// Starts the container, and returns it with its output.
+    pub(super) async fn start(
+        node: &Node,
+        loader: DumpLoader,
+        staged: Staged,
+    ) -> anyhow::Result<(Self, ConsoleReader)> {
+        // With a task ID, leftovers are cleaned up like a task's after a crash.
+        let id = TaskId::from_random(random_bits().map_err(std::io::Error::other)?).to_string();
+        let mut task = Task { id: id.clone(), ..loader.task.clone().unwrap_or_default() };
+        task.spec.get_or_insert_default().volumes_from.clear();
+        task::expand_templates(node, &mut task)?;
+        let login = loader.login.as_ref().and_then(|one| RegistryAuth::decode(&*one.data).ok());
+        let image = task::image_with(node, &task, node.registry_auth(login)).await?;
+        let (spec, config) = (task.spec().container(), image.config.config().clone().unwrap_or_default());
+        let is_set = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|all| !all.is_empty());
+        let database = Self {
+            node: node.clone(),
+            id,
+            pid: 0,
+            health_check: Check::resolve(spec, image.health_check.as_ref()),
+            is_server: is_set(config.exposed_ports()) || is_set(config.entrypoint()) || !spec.command.is_empty(),
+            stop: (container::stop_signal(spec, config.stop_signal().as_deref()), container::grace(spec)),
+            input: None,
+            scratch: None,
+        };
+        // A partly created container cannot be removed safely, so creation is never canceled.
+        shoal_spawn::task(database.create((task, loader), (image, config), staged)).await?
+    }
+
+    async fn create(
+        mut self,
+        (task, loader): (Task, DumpLoader),
+        (image, mut config): (Image, Config),
+        staged: Staged,
+    ) -> anyhow::Result<(Self, ConsoleReader)> {
+        let (node, id) = (&self.node.clone(), &task.id);
+        let mut spec = isolated(task.spec().container());
+        mounts::hide_init_scripts(&mut spec);
+        let snapshot = node.images.prepare_snapshot(id, &image).await?;
+        let namespaces = container::namespaces(&spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
+        let ids = container::id_mapping(node, id, &spec, &namespaces)?;
+        let name = Some(spec.user.clone()).filter(|user| !user.is_empty()).or(config.user().clone());
+        let rootfs = container::rootfs(snapshot.clone());
+        let scratch = &*self.scratch.insert(Scratch::new(&node.data_dir));
+        let files = tokio::task::block_in_place(|| {
+            let user = node.runtime.resolve_user(&rootfs, &name.unwrap_or_default())?;
+            let sent = |used: &PayloadReference| {
+                let found = loader.payloads.iter().find(|one| one.id == used.payload_id);
+                found.cloned().ok_or_else(|| anyhow!("{} {} does not exist", used.kind(), used.name))
+            };
+            let mounts = Mounts { node, task: &task, staged: &staged, scratch, rootfs: &rootfs, user, ids };
+            let mut files = mounts.replace(&mut spec).context("cannot prepare its volumes")?;
+            files.extend(secrets_configs::inject(node, &task, &mut spec, (user, ids), &sent)?);
+            anyhow::Ok(files)
+        })?;
+        // The writable layer takes the place of anonymous volumes.
+        config.set_volumes(None);
+        let mut image_config = image.config.clone();
+        image_config.set_config(Some(config));
+        let hostname = container::hostname(id, &spec);
+        let image_limits = task.image_limits.clone();
+        let addresses = vec![std::net::Ipv4Addr::LOCALHOST.into()];
+        let params = CreateParams {
+            id,
+            name: &task::name(&task),
+            spec: &spec,
+            image: &image_config,
+            image_id: &image.id.to_string(),
+            labels: &BTreeMap::new(),
+            sandbox: &Sandbox { hostname, addresses, namespaces, files, image_limits, ..Sandbox::default() },
+            console_size: (0, 0),
+        };
+        let attach = node.runtime.attach_as_owner(id);
+        let started = container::start(node, &params, snapshot, &[], attach).await?;
+        let (output, input) = started.prepared;
+        (self.pid, self.input) = (started.pid, Some(input));
+        Ok((self, output))
+    }
+
+    /// Returns whether the main process may react to a signal: it catches, blocks or waits for it, or
+    /// has other threads that may do so (proc_pid_status(5)).
+    pub(super) fn handles(&self, signal: i32) -> bool {
+        let read = |file| fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
+        let status = read("status");
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let has_signal = |name| {
+            let mask = field(name).and_then(|text| u64::from_str_radix(text, 16).ok());
+            mask.is_none_or(|mask| mask.rotate_right((signal - 1).unsigned_abs()) & 1 == 1)
+        };
+        has_signal("SigCgt:")
+            || has_signal("SigBlk:")
+            || field("Threads:") != Some("1")
+            // sigtimedwait(2) unblocks the signals that it waits for, as in an init process.
+            || read("syscall").starts_with(&format!("{} ", nix::libc::SYS_rt_sigtimedwait))
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let (node, id, scratch) = (self.node.clone(), self.id.clone(), self.scratch.take());
+        // Without a runtime, the agent is stopping, and its successor cleans up.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                task::release(&node, &id).await;
+                task::purge_files(&node, &id, true).await;
+                drop(scratch);
+            });
+        }
+    }
+}
+
+/// Returns the spec without what it shares with the host, other containers or the network.
+fn isolated(spec: &ContainerSpec) -> ContainerSpec {
+    ContainerSpec {
+        network_mode: "none".to_owned(),
+        pid_mode: String::new(),
+        ipc_mode: String::new(),
+        uts_mode: String::new(),
+        extra_hosts: Vec::new(),
+        links: Vec::new(),
+        devices: Vec::new(),
+        log: Some(LogDriver { name: "none".to_owned(), ..LogDriver::default() }),
+        read_only: false,
+        ..spec.clone()
+    }
+}

@@ -1,0 +1,121 @@
+//! The step that fills the staging directories of a restore.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use prost::Message;
+use rustix::fs::syncfs;
+use shoal_files::{SafeDir, atomic, mirror};
+use shoal_proto::v1::{BackupResult, DumpLoader};
+
+use super::{Job, StepError};
+use crate::backup::{self, BackupError, Staged};
+
+/// The only file in the snapshot of a dump.
+const DUMP_FILE: &str = "dump";
+
+/// Downloads the snapshots, loads the dumps and syncs the result. Returns the first snapshot's ID.
+pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
+    let marker = job.node().volumes.restored_marker(&job.operation.id);
+    unless_restored(&marker, async {
+        let (mut dirs, mut snapshots) = (BTreeMap::new(), Vec::new());
+        for name in job.step.volumes.keys() {
+            let (parameters, secrets) = job.parameters(name)?;
+            let dir = job.empty_staging_dir(name).await?;
+            snapshots.push((name, backup::restore(job.node(), parameters, secrets, &dir).await?));
+            dirs.insert(name.clone(), dir);
+        }
+        // A database may need the files of the other volumes.
+        for (name, snapshot) in &snapshots {
+            let mut result = BackupResult { snapshot_id: snapshot.id.clone(), ..BackupResult::default() };
+            if snapshot.dump {
+                result.warnings.extend(load(job, name, &mut dirs).await?);
+            }
+            if snapshot.inconsistent {
+                result.warnings.push("the files were read while in use, and may be inconsistent".to_owned());
+            }
+            job.set_result(name, result);
+        }
+        let first = snapshots.first().map(|(_, snapshot)| snapshot.id.clone()).unwrap_or_default();
+        let marker = marker.clone();
+        job.blocking(move |_| finish_restore(dirs.into_values(), &marker, first)).await
+    })
+    .await
+}
+
+/// Replaces a staged dump with the files of the database that has loaded it. Returns any warning.
+async fn load(
+    job: &Job,
+    name: &str,
+    dirs: &mut BTreeMap<String, PathBuf>,
+) -> Result<Option<String>, StepError> {
+    let policy = job.parameters(name)?.0.policy.clone().unwrap_or_default();
+    let Some(command) = &policy.load else {
+        return Ok(Some(format!(
+            "the snapshot is a dump that was not loaded, so no database can start on {name}; the \
+             volume holds only the file \"{DUMP_FILE}\""
+        )));
+    };
+    let failed = |reason| BackupError::Load { volume: name.to_owned(), reason };
+    let loader = job.step.loaders.get(name).and_then(|data| DumpLoader::decode(&data[..]).ok());
+    let loader = loader.ok_or_else(|| failed(format!("service {} does not mount it", command.service)))?;
+    let dir = SafeDir::from_path(dirs.get(name).ok_or(StepError::NotAssigned)?)?;
+    let dump = dir.open_file_checked(DUMP_FILE.as_ref())?;
+    let dump = dump.ok_or_else(|| failed("it is not a regular file".to_owned()))?;
+    // The open file outlives its name.
+    dirs.insert(name.to_owned(), job.empty_staging_dir(name).await?);
+    let staged = Staged { target: name.to_owned(), dirs: dirs.clone() };
+    Ok(backup::load(job.node(), (&policy, loader), staged, dump).await?)
+}
+
+/// Runs `stage` unless an earlier run has finished, and returns the snapshot's ID.
+///
+/// After an agent restart, the leader may still commit the report of the previous run. Starting
+/// over would then make an incomplete copy current.
+async fn unless_restored(
+    marker: &Path,
+    stage: impl Future<Output = Result<String, StepError>>,
+) -> Result<String, StepError> {
+    match tokio::fs::read_to_string(marker).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => stage.await,
+        snapshot => Ok(snapshot?),
+    }
+}
+
+/// Makes the restored data in `dirs` safe and durable, and then writes the marker.
+fn finish_restore(dirs: impl IntoIterator<Item = PathBuf>, marker: &Path, snapshot: String) -> Result<String, StepError> {
+    for dir in dirs {
+        let root = SafeDir::from_path(&dir)?;
+        mirror::neutralize_devices(&root)?;
+        syncfs(&root).map_err(io::Error::from)?;
+    }
+    atomic::replace(marker, |file| file.write_all(snapshot.as_bytes()))?;
+    Ok(snapshot)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_unfinished_restore_starts_over() {
+        // Syncing tmpfs does not wait for the writes of other tests.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (marker, file) = (dir.path().join("marker"), dir.path().join("file"));
+        let interrupted = || async {
+            fs::write(&file, "partial").unwrap();
+            Err::<String, _>(StepError::DiskFull)
+        };
+        let complete = async {
+            fs::write(&file, "complete").unwrap();
+            finish_restore([dir.path().to_owned()], &marker, "snapshot".to_owned())
+        };
+        unless_restored(&marker, interrupted()).await.unwrap_err();
+        assert_eq!(unless_restored(&marker, complete).await.unwrap(), "snapshot");
+        assert_eq!(unless_restored(&marker, interrupted()).await.unwrap(), "snapshot");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "complete");
+    }
+}

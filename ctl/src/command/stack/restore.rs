@@ -1,0 +1,140 @@
+//! Implements `ctl stack restore`. The leader runs the restore, so it outlives this process.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use shoal_proto::Timestamp;
+use shoal_proto::v1::{
+    GetStackRequest, GetStackRestoreRequest, RestoreStackRequest, StackRestore, StackRestoreState,
+};
+
+use crate::client::Client;
+use crate::stream_resume::with_retry;
+use crate::ui::rollout_progress::{WaitOptions, awaited, watch_rollout};
+use crate::ui::{confirm, output, time};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Options for `ctl stack restore`.
+#[derive(Debug, Args)]
+#[command(after_help = "The stack keeps running until all data is downloaded. Replaced data is kept as \
+                        stale copies.\n\nExamples:\n  ctl stack restore shop\n  ctl stack restore shop --at 6h\n  \
+                        ctl stack restore shop --at 2026-01-31T12:00:00 --dry-run")]
+pub(crate) struct Restore {
+    /// Stack name. The stack may have been removed
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    stack: String,
+    /// Use the newest backup up to this timestamp, or from this long ago [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    at: Option<Timestamp>,
+    /// Use the backup with this ID, as "ctl backup ls" shows it
+    #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = NonEmptyStringValueParser::new())]
+    backup: Option<String>,
+    /// Put the volumes whose node is gone on this node [default: the least busy suitable node]
+    #[arg(long)]
+    node: Option<String>,
+    /// Show what would be restored, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not prompt before replacing the stack's data
+    #[arg(short, long)]
+    force: bool,
+}
+
+impl Restore {
+    pub(super) async fn run(self, client: &mut Client) -> anyhow::Result<ExitCode> {
+        let mut request = RestoreStackRequest {
+            stack: self.stack.clone(),
+            at: self.at,
+            backup: self.backup.unwrap_or_default(),
+            node: self.node.unwrap_or_default(),
+            dry_run: self.dry_run || !self.force,
+        };
+        let mut restore = client.stacks.restore_stack(request.clone()).await?.into_inner();
+        print_plan(&restore)?;
+        if self.dry_run {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !self.force {
+            output::note("The stack will restart on this data. The present data is kept as stale copies.");
+            confirm::accept(&format!("restore stack {}", self.stack), false)?;
+            // A backup that ends during the prompt must not change what is restored.
+            request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
+            (request.backup, request.dry_run) = (restore.backup, false);
+            restore = client.stacks.restore_stack(request).await?.into_inner();
+        }
+        let committed = tokio::select! {
+            committed = wait_for_commit(client, restore.clone()) => committed?,
+            _ = tokio::signal::ctrl_c() => bail!("interrupted; the restore continues{}", cancel_hint(&restore)),
+        };
+        output::warnings(committed.warnings.get(restore.warnings.len()..).unwrap_or_default());
+        wait_for_start(client, &committed).await
+    }
+}
+
+fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
+    let taken = restore.backed_up_at.as_ref();
+    let when = format!("{} ({})", time::ago(taken).to_lowercase(), time::format_go(taken));
+    if restore.backup.is_empty() {
+        output::line(format!("Snapshots of {}, the newest taken {when}:", restore.stack))?;
+    } else {
+        output::line(format!("Backup {:.12} of {}, taken {when}:", restore.backup, restore.stack))?;
+        output::line(format!("  revision {}: {}", restore.revision, restore.changes))?;
+    }
+    for volume in &restore.volumes {
+        output::line(format!("  {}: snapshot {:.8} on {}", volume.name, volume.snapshot, volume.node))?;
+    }
+    output::warnings(&restore.warnings);
+    Ok(())
+}
+
+fn cancel_hint(restore: &StackRestore) -> String {
+    let volume = restore.volumes.last().map(|volume| &volume.name);
+    volume.map(|name| format!(" unless you run \"ctl volume cancel {name}\"")).unwrap_or_default()
+}
+
+async fn wait_for_commit(client: &mut Client, mut restore: StackRestore) -> anyhow::Result<StackRestore> {
+    let (id, name) = (restore.id.clone(), restore.stack.clone());
+    let request = GetStackRestoreRequest { stack: name.clone() };
+    let mut shown = None;
+    loop {
+        match restore.state() {
+            StackRestoreState::Committed => return Ok(restore),
+            StackRestoreState::Failed => {
+                bail!("the restore of {name} failed, and no data was changed: {}", restore.error)
+            }
+            state if shown == Some(state) => {}
+            StackRestoreState::Stopping => output::note(format_args!("Stopping {name}")),
+            _ => output::note("Downloading and loading the data"),
+        }
+        shown = Some(restore.state());
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let get = async || client.stacks.get_stack_restore(request.clone()).await;
+        restore = with_retry(get).await?.into_inner();
+        ensure!(restore.id == id, "another restore of {name} has started");
+    }
+}
+
+async fn wait_for_start(client: &mut Client, restore: &StackRestore) -> anyhow::Result<ExitCode> {
+    let name = &restore.stack;
+    output::note(format_args!("Starting {name} on the restored data"));
+    let get = async || client.stacks.get_stack(GetStackRequest { stack: name.clone() }).await;
+    let found = with_retry(get).await?.into_inner();
+    let rollout = found.stack.as_ref().and_then(|stack| stack.rollout.as_ref());
+    let Some(rollout) = rollout.filter(|rollout| rollout.number == restore.rollout) else {
+        bail!("the data was restored, but another request has changed {name} since");
+    };
+    let services = found.services.iter().filter(|service| !service.removing);
+    let services = services.map(|service| awaited(service, rollout.started_at)).collect();
+    let code = watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
+    match code == ExitCode::SUCCESS {
+        true => output::line(format!("Restored stack {name}"))?,
+        false => output::note(format_args!(
+            "The data was restored, but {name} is not running yet; see \"ctl stack ps {name}\"."
+        )),
+    }
+    Ok(code)
+}

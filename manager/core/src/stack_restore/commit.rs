@@ -1,0 +1,100 @@
+//! Deploys the revision of a restore and starts the stack.
+
+use std::sync::Arc;
+
+use prost::Message;
+use shoal_proto::v1::{
+    RegistryAuth, RunState, StackRestore, StackRestorePlan, StackRestoreState, StackRollout,
+    StackRolloutState, StackSpec,
+};
+
+use super::{RestoreError, services};
+use crate::access::Policy;
+use crate::clock_random::Context;
+use crate::deploy::{DeploySummary, deploy_stack};
+use crate::image::registry_auth;
+use crate::orchestrator::run_state::with_state;
+use crate::stack_history::{self, Cause};
+use crate::store::{Changes, Restore, Stack, Store};
+use crate::volume_operation::Batch;
+use crate::{lookup, stack_rollout};
+
+/// Returns the changes that end a restore, except those to its volumes.
+pub(super) fn finish(
+    store: &Store,
+    restore: &Restore,
+    plan: &StackRestorePlan,
+    batch: &Batch<'_>,
+    context: &mut Context<'_>,
+) -> Result<Changes, RestoreError> {
+    let mut status = restore.status.clone();
+    let mut changes = deploy(store, &status, plan, context)?;
+    status.set_state(StackRestoreState::Committed);
+    let rollout = changes.stack_mut().and_then(|stack| stack.rollout.as_ref());
+    status.rollout = rollout.map_or(0, |rollout| rollout.number);
+    for (name, result) in batch.operations().flat_map(|operation| &operation.results) {
+        status.warnings.extend(result.warnings.iter().map(|warning| format!("{name}: {warning}")));
+    }
+    changes.update(context, Restore { status, plan: None, ..restore.clone() });
+    Ok(changes)
+}
+
+/// Returns the changes that start the stack in the restored revision, with the permissions of the
+/// user who requested the restore. They write no volume record.
+pub(super) fn deploy(
+    store: &Store,
+    status: &StackRestore,
+    plan: &StackRestorePlan,
+    context: &mut Context<'_>,
+) -> Result<Changes, RestoreError> {
+    let mut changes = Changes::default();
+    let summary = match &plan.spec {
+        Some(spec) => {
+            let origin = format!("restored from backup {:.12}", status.backup);
+            deploy_revision(store, (spec, &origin), plan, context, &mut changes)?
+        }
+        None => {
+            changes.update(context, Stack::clone(lookup::stack(store, &status.stack)?));
+            for service in services(store, &status.stack) {
+                changes.update(context, with_state(store, service, RunState::Started, context));
+            }
+            DeploySummary::default()
+        }
+    };
+    // Do not join an earlier deploy, whose automatic rollback would not match the restored data.
+    if let Some(last) = changes.stack_mut().and_then(|stack| stack.rollout.as_mut()) {
+        last.set_state(StackRolloutState::Failed);
+    }
+    let rollout = StackRollout { author: plan.author.clone(), ..StackRollout::default() };
+    stack_rollout::begin(store, &summary, rollout, context, &mut changes)?;
+    if let Some(access) = &plan.access {
+        let user = plan.author.as_ref().map_or("", |author| &author.user);
+        Policy::new(store, access).for_user(user).authorize_changes(&mut changes)?;
+    }
+    Ok(changes)
+}
+
+fn deploy_revision(
+    store: &Store,
+    (spec, origin): (&StackSpec, &str),
+    plan: &StackRestorePlan,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<DeploySummary, RestoreError> {
+    let summary = deploy_stack(store, spec.clone(), true, context, changes)?;
+    // The next deploy must not take services from other compose files for deleted services.
+    if let Some(stack) = changes.stack_mut() {
+        let declared = &mut Arc::make_mut(&mut stack.spec).services;
+        declared.retain(|one| one.spec.iter().all(|spec| !plan.undeclared.contains(&spec.name)));
+    }
+    // An existing service keeps its login, which is more likely to be valid.
+    for name in &summary.created {
+        let login = plan.logins.get(name).and_then(|data| RegistryAuth::decode(&data[..]).ok());
+        registry_auth::set_for_service(store, name, login.as_ref(), context, changes);
+    }
+    let (author, source) = (plan.author.as_ref(), plan.source.as_ref());
+    let cause = Cause { origin, author, source, after_failure: false };
+    stack_history::record(store, &spec.name, cause, context, changes)?;
+    stack_history::drift::record_deploy(store, &spec.name, None, cause, context, changes)?;
+    Ok(summary)
+}

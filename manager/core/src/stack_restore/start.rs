@@ -1,0 +1,229 @@
+//! Validates a stack's restore, and starts the downloads of its volumes.
+
+use shoal_proto::v1::{
+    Access, Author, NodeAvailability, RestoredVolume, StackRestore, StackRestorePlan,
+    StackRestoreState, StackSpec,
+};
+use shoal_proto::{Feature, NodeId, StackId};
+
+use super::{RestoreError, commit, services, version};
+use crate::clock_random::Context;
+use crate::deploy::DeployError;
+use crate::lookup;
+use crate::stack_history::{self, RollbackOptions, applied};
+use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
+use crate::volume::mounts;
+use crate::upgrade::cluster_protocol;
+use crate::volume_operation::backup::policy;
+use crate::volume_operation::backup::restore_point::{RestorePoint, VolumePoint};
+use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
+use crate::volume_operation::{epoch, node_name};
+
+/// The user who requests a restore.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Requester<'a> {
+    /// The user's name and address.
+    pub author: Option<&'a Author>,
+    /// The user's permissions, or `None` for an admin.
+    pub access: Option<&'a Access>,
+}
+
+/// Starts returning a stack to `point`. Volumes whose node is gone go to `node`, unless it is empty.
+///
+/// # Errors
+///
+/// Fails if the revision cannot be deployed, or a volume is busy or cannot be restored.
+pub fn start(
+    store: &Store,
+    (point, node): (&RestorePoint, &str),
+    requester: Requester<'_>,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<StackRestore, RestoreError> {
+    let name = &point.revision.snapshot.name;
+    check_available(store, name)?;
+    let node = (!node.is_empty()).then(|| lookup::node(store, node)).transpose()?.map(|one| one.id);
+    let id = StackId::from_random(context.bits());
+    let mut status = StackRestore {
+        id: id.to_string(),
+        stack: name.clone(),
+        state: StackRestoreState::Downloading.into(),
+        backed_up_at: point.volumes.iter().filter_map(|one| one.created_at).max_by_key(|at| (at.seconds, at.nanos)),
+        warnings: point.warnings.clone(),
+        ..StackRestore::default()
+    };
+    let mut plan = plan(store, point, requester, &mut status);
+    // The volumes must suit the services of the restored revision, which do not exist yet.
+    let next = applied(store, &commit::deploy(store, &status, &plan, context)?)?;
+    status.changes = stack_history::describe_changes(store, &next, name);
+    let mut fills = Vec::new();
+    for saved in &point.volumes {
+        let fill = fill_for(store, saved, node, context);
+        if !is_restored(store, &point.revision.snapshot, &fill, &mut status.warnings)? {
+            continue;
+        }
+        let loader = loader::describe(&next, &fill.volume, &fill.job);
+        if loader.is_none() && fill.job.policy.iter().any(|policy| policy.dump.is_some()) {
+            return Err(RestoreError::NoLoad(fill.volume.to_string()));
+        }
+        plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
+        fills.push(fill);
+    }
+    restore::fill_batch(&next, fills, &status.id, context, changes)?;
+    status.volumes = changes.as_slice().iter().filter_map(|one| describe(store, one)).collect();
+    let plan = Some(plan);
+    changes.create(context, Restore { id, meta: Meta::default(), status: status.clone(), plan });
+    Ok(status)
+}
+
+fn check_available(store: &Store, name: &str) -> Result<(), RestoreError> {
+    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+        return Err(RestoreError::OutdatedManagers);
+    }
+    if store.stack_by_name(name).is_some_and(|stack| stack.removing) {
+        return Err(DeployError::Removing { name: name.to_owned() }.into());
+    }
+    match store.latest_restore(name).is_some_and(|last| last.plan.is_some()) {
+        true => Err(RestoreError::InProgress(name.to_owned())),
+        false => Ok(()),
+    }
+}
+
+/// Returns the plan without its loaders, and describes the backup in `status`.
+fn plan(
+    store: &Store,
+    point: &RestorePoint,
+    requester: Requester<'_>,
+    status: &mut StackRestore,
+) -> StackRestorePlan {
+    let (stack_id, stack_revision) = version(store, &status.stack);
+    let plan = StackRestorePlan {
+        author: requester.author.cloned(),
+        access: requester.access.cloned(),
+        stack_id,
+        stack_revision,
+        epoch: epoch(store),
+        ..StackRestorePlan::default()
+    };
+    let Some(backup) = &point.backup else { return plan };
+    let mut revision = point.revision.clone();
+    revision.id.stack = plan.stack_id.parse().unwrap_or(revision.id.stack);
+    (status.backup, status.backed_up_at) = (backup.id.clone(), backup.created_at);
+    status.revision = revision.id.number;
+    // The backup has the files of most project paths, unlike a revision.
+    let mut rest = revision.clone();
+    let is_saved = |path: &str| point.volumes.iter().any(|one| mounts::overlap(&one.volume.name, path));
+    rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
+    status.warnings.extend(stack_history::unrestored_paths(store, &rest));
+    let secrets = stack_history::changed_secrets(store, &revision).into_iter();
+    status.warnings.extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
+    let (mut spec, _) = stack_history::restored_spec(store, &revision, RollbackOptions::default());
+    // A version that is created again gets a new ID, and must not count as rotated by hand.
+    spec.project_secrets.retain(|_, id| {
+        id.parse().is_ok_and(|id| store.payload(id).is_some())
+            || spec.payloads.iter().all(|one| one.key != *id || one.keep_data)
+    });
+    let logins = services(&point.store, &status.stack).filter_map(|service| {
+        Some((service.spec.name.clone(), point.store.payload(service.registry_auth?)?.data.to_vec()))
+    });
+    StackRestorePlan {
+        spec: Some(spec),
+        source: revision.source,
+        undeclared: revision.undeclared,
+        logins: logins.collect(),
+        ..plan
+    }
+}
+
+/// Returns the current or a new record for a volume of the backup, with the users of that time.
+fn fill_for(
+    store: &Store,
+    saved: &VolumePoint,
+    fallback: Option<NodeId>,
+    context: &mut Context<'_>,
+) -> Fill {
+    let old = &saved.volume;
+    let has_same_user = |other: &Volume| {
+        !old.per_node && old.slot == other.slot && old.services().any(|one| other.user(one).is_some())
+    };
+    let current = store.volume_by_name(&old.unique_name()).or(store.volume(old.id));
+    // A project directory may have been deployed from another node since.
+    let current = store.volumes_named(&old.name).find(|one| has_same_user(one)).or(current);
+    let mut volume = match current {
+        Some(current) => Volume::clone(current),
+        None => Volume {
+            source: old.source.clone(),
+            slot: old.slot,
+            per_node: old.per_node,
+            replicas: old.replicas,
+storage: old.storage.clone(),
+            ..Volume::new(&old.name, context)
+        },
+    };
+    for user in old.users.iter().filter(|user| !user.former) {
+        volume.users.retain(|other| other.service != user.service);
+        volume.users.push(user.clone());
+    }
+    let is_active = |id: &NodeId| {
+        store.node(*id).is_some_and(|node| node.spec.availability() == NodeAvailability::Active)
+    };
+    let former = reachable_node(store, old).filter(|id| is_active(id) && (old.per_node || old.is_path()));
+    let node = reachable_node(store, &volume).or(fallback.filter(|_| !old.per_node)).or(former);
+    let mut job = saved.job.clone();
+    // The command may have been added or corrected since the backup.
+    if let Some(((_, now), then)) = policy::declared(store, &volume.source).zip(job.policy.as_mut())
+        && now.load.is_some()
+        && (then.load.is_none() || now.dump == then.dump)
+    {
+        then.load.clone_from(&now.load);
+    }
+    Fill { volume, job, node }
+}
+
+/// Returns whether the stack's restore may replace a volume. It never changes another stack's data.
+fn is_restored(
+    store: &Store,
+    stack: &StackSpec,
+    fill: &Fill,
+    warnings: &mut Vec<String>,
+) -> Result<bool, RestoreError> {
+    let volume = &fill.volume;
+    if volume.per_node && fill.node.is_none() {
+        warnings.push(format!("{volume} of a global service is not restored on an unavailable node"));
+        return Ok(false);
+    }
+    let id = store.stack_by_name(&stack.name).map(|stack| stack.id);
+    let users = store.volume(volume.id).into_iter().flat_map(|current| current.services());
+    let users = users.filter_map(|name| store.service_by_name(name));
+    let (own, others): (Vec<_>, Vec<_>) = users.partition(|one| id.is_some() && one.stack == id);
+    let writes = |service: &Service| {
+        let mut mounts = mounts::of_service(service);
+        mounts.any(|mount| !mount.read_only && mount.source == volume.source)
+    };
+    let Some(other) = others.iter().find(|one| writes(one)) else { return Ok(true) };
+    let service = other.spec.name.clone();
+    let is_owned = stack.volumes.iter().any(|one| one.name == volume.source && !one.external);
+    if is_owned && own.is_empty() {
+        return Err(RestoreError::Taken { volume: volume.to_string(), service });
+    }
+    warnings.push(match is_owned {
+        true => format!("service {service} also writes to {volume}, and restarts on the restored data"),
+        false => format!(
+            "{volume} is not restored, because service {service} outside the stack writes to it; \
+             use \"ctl volume restore\""
+        ),
+    });
+    Ok(is_owned)
+}
+
+/// Describes the volume whose operation `change` starts.
+fn describe(store: &Store, change: &Change) -> Option<RestoredVolume> {
+    let Change::Put { object: Object::Volume(volume), .. } = change else { return None };
+    let operation = volume.operation.as_ref()?;
+    Some(RestoredVolume {
+        name: volume.name.clone(),
+        snapshot: operation.job(&volume.name)?.snapshot.clone(),
+        node: node_name(store, &operation.target_node_id),
+        operation_id: operation.id.clone(),
+    })
+}

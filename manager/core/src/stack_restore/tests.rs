@@ -1,0 +1,257 @@
+//! Restores a database and its client, which have volumes on two nodes. A new leader takes every
+//! step.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use prost::Message;
+use shoal_proto::v1::{
+    Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, ClusterState, Dependency, DumpLoader, Mount,
+    NodeState, PayloadKind, PayloadReference, PayloadSpec, ReportVolumeStepRequest, StackPayload,
+    StackRestore, StackSpec, StackVolume, TaskState, UserRole, VolumeCopy,
+};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
+
+use super::*;
+use crate::control_loops::Control;
+use crate::deploy::{deploy_stack, remove_stack};
+use crate::stack_history::{self, Cause};
+use crate::store::{self, Meta, Node, Volume};
+use crate::testing::{Cluster, declared, node, stack_spec};
+use crate::volume_operation::backup::restore_point::{RestorePoint, VolumePoint};
+use crate::volume_operation::restore::reachable_node;
+use crate::volume_operation::{cancel, report, steps};
+
+/// More steps than any scenario needs to converge.
+const MAX_STEPS: usize = 60;
+
+/// Returns a stack whose images and password have the given version.
+fn app(version: u8) -> StackSpec {
+    let mut spec = stack_spec("app", &["db", "web"]);
+    let kind = PayloadKind::Secret.into();
+    for (service, volume) in [("db", "app_data"), ("web", "app_files")] {
+        let task = declared(&mut spec, service).task.get_or_insert_default();
+        let container = task.container.get_or_insert_default();
+        container.image = format!("{service}:{version}");
+        container.mounts.push(Mount { source: volume.into(), target: "/data".into(), ..Mount::default() });
+        let (payload_id, target) = ("key".into(), "key".into());
+        container.payloads.push(PayloadReference { kind, payload_id, target, ..Default::default() });
+        spec.volumes.push(StackVolume { key: volume.into(), name: volume.into(), ..Default::default() });
+    }
+    declared(&mut spec, "web").depends_on =
+        vec![Dependency { service: "app_db".into(), required: true, ..Dependency::default() }];
+    spec.payloads.push(StackPayload {
+        key: "key".into(),
+        spec: Some(PayloadSpec { name: "app_key".into(), kind, ..PayloadSpec::default() }),
+        data: vec![version],
+        ..StackPayload::default()
+    });
+    spec
+}
+
+struct Site(Cluster);
+
+impl Site {
+    /// Returns a site that runs version 2, and a backup of version 1 with a dump of the database.
+    fn new() -> (Self, RestorePoint) {
+        let mut site = Self(Cluster::default());
+        let state = ClusterState { protocol: PROTOCOL_VERSION, ..ClusterState::default() };
+        site.0.put(store::Cluster { meta: Meta::default(), state });
+        for mut node in [node(1), node(2)] {
+            node.description.protocol = PROTOCOL_VERSION;
+            site.0.put(node);
+        }
+        site.deploy(&app(1));
+        assert_ne!(site.volume("app_data").node, site.volume("app_files").node);
+        let command = BackupDump { service: "app_db".into(), ..BackupDump::default() };
+        let volumes = [("app_data", Some(command)), ("app_files", None)].map(|(name, load)| {
+            let policy = Some(BackupPolicy { dump: load.clone(), load, ..BackupPolicy::default() });
+            let job = BackupJob { policy, ..BackupJob::default() };
+            VolumePoint { volume: site.volume(name), job, created_at: None }
+        });
+        let point = RestorePoint {
+            backup: Some(BackupSummary::default()),
+            store: site.0.store.clone(),
+            revision: stack_history::as_running(&site.0.store, "app").unwrap(),
+            volumes: volumes.into(),
+            images: Vec::new(),
+            warnings: Vec::new(),
+        };
+        site.deploy(&app(2));
+        (site, point)
+    }
+
+    fn deploy(&mut self, spec: &StackSpec) {
+        self.0.commit(|store, context, changes| {
+            deploy_stack(store, spec.clone(), true, context, changes).unwrap();
+            let cause = Cause { origin: "deployed", author: None, source: None, after_failure: false };
+            stack_history::record(store, &spec.name, cause, context, changes).unwrap();
+        });
+        self.run(MAX_STEPS);
+    }
+
+    fn remove(&mut self) {
+        self.0.commit(|store, context, changes| remove_stack(store.stack_by_name("app").unwrap(), context, changes));
+        self.run(MAX_STEPS);
+    }
+
+    fn start(&mut self, point: &RestorePoint) -> Result<StackRestore, RestoreError> {
+        self.0.commit(|store, context, changes| start(store, (point, ""), Requester::default(), context, changes))
+    }
+
+    fn volume(&self, name: &str) -> Volume {
+        Volume::clone(self.0.store.volume_by_name(name).unwrap())
+    }
+
+    fn copies(&self) -> BTreeSet<String> {
+        self.0.store.volumes().map(|volume| volume.copy_id.clone()).collect()
+    }
+
+    fn state(&self) -> StackRestoreState {
+        self.0.store.latest_restore("app").unwrap().status.state()
+    }
+
+    fn running(&self) -> Vec<String> {
+        let tasks = self.0.store.tasks().filter(|one| one.is_live() && one.state() == TaskState::Running);
+        let images: BTreeSet<_> = tasks.map(|task| task.spec.container().image.clone()).collect();
+        images.into_iter().collect()
+    }
+
+    fn run(&mut self, steps: usize) {
+        for step in 0..steps {
+            self.0.now += Duration::from_secs(1);
+            let changes = match step % 4 {
+                0 => self.0.with(reconcile).into_vec(),
+                2 => self.0.with(|store, context| Control::new(store).run(store, Duration::ZERO, context)).changes,
+                agent => {
+                    self.run_agent(if agent == 1 { "app_data" } else { "app_files" }, "");
+                    continue;
+                }
+            };
+            self.0.apply(changes);
+        }
+    }
+
+    /// Runs the containers, and reports a volume and its step. Returns whether there was a step.
+    fn run_agent(&mut self, name: &str, error: &str) -> bool {
+        self.0.run_agents();
+        let Some(volume) = self.0.store.volume_by_name(name).cloned() else { return false };
+        if let Some(id) = reachable_node(&self.0.store, &volume) {
+            let copy = VolumeCopy { copy_id: volume.copy_id.clone(), ..VolumeCopy::default() };
+            self.edit_node(id, |node| drop(node.description.volumes.insert(name.into(), copy)));
+        }
+        let operation = volume.operation.clone().unwrap_or_default();
+        let Some(node) = operation.acting_node().and_then(|id| id.parse().ok()) else { return false };
+        let request = ReportVolumeStepRequest {
+            operation_id: operation.id,
+            phase: operation.phase,
+            error: error.to_owned(),
+            ..ReportVolumeStepRequest::default()
+        };
+        self.0.commit(|store, context, changes| report(store, node, &request, context, changes));
+        true
+    }
+
+    fn edit_node(&mut self, id: NodeId, edit: impl FnOnce(&mut Node)) {
+        let mut node = Node::clone(self.0.store.node(id).unwrap());
+        edit(&mut node);
+        self.0.put(node);
+    }
+
+    fn set_state(&mut self, node: NodeId, state: NodeState) {
+        self.edit_node(node, |node| node.status.set_state(state));
+        self.run(MAX_STEPS);
+    }
+}
+
+#[test]
+fn fault_at_any_step_restores_everything_or_nothing() {
+    let mut states = BTreeSet::new();
+    for steps in 0..24 {
+        for fault in ["node", "error", "cancel"] {
+            let (mut site, point) = Site::new();
+            let (old, node) = (site.copies(), site.volume("app_files").node.unwrap());
+            let id = site.start(&point).unwrap().volumes.remove(0).operation_id;
+            site.run(steps);
+            let (state, case) = (site.state(), format!("{fault} after {steps} steps"));
+            states.insert(state);
+            assert_ne!(site.running(), ["web:1"], "{case}");
+            assert!(state != StackRestoreState::Downloading || site.running().len() == 2, "{case}");
+            match fault {
+                "node" => site.set_state(node, NodeState::Down),
+                "cancel" => drop(site.0.commit(|store, context, changes| cancel(store, &id, context, changes))),
+                _ if site.run_agent("app_files", "disk full") => {}
+                _ => continue,
+            }
+            site.set_state(node, NodeState::Ready);
+            if state == StackRestoreState::Committed {
+                assert!(site.copies().is_disjoint(&old), "{case}");
+                assert_eq!(site.running(), ["db:1", "web:1"], "{case}");
+            } else {
+                assert_eq!((site.state(), site.copies()), (StackRestoreState::Failed, old), "{case}");
+                assert_eq!(site.running(), ["db:2", "web:2"], "{case}");
+            }
+            assert_eq!(site.0.store.busy_volumes().count(), 0, "{case}");
+        }
+    }
+    assert_eq!(states.len(), 3);
+}
+
+#[test]
+fn only_the_databases_node_gets_the_image_and_secrets_of_the_backup() {
+    let (mut site, point) = Site::new();
+    site.start(&point).unwrap();
+    let sent = |name| steps::for_node(&site.0.store, site.volume(name).node.unwrap()).steps.remove(0).loaders;
+    assert!(sent("app_files").is_empty());
+    let loader = DumpLoader::decode(&sent("app_data")["app_data"][..]).unwrap();
+    assert_eq!(loader.payloads[0].data, [1]);
+    assert_eq!(loader.task.unwrap().spec().container().image, "db:1");
+}
+
+#[test]
+fn removed_stack_returns_without_the_node_of_its_database() {
+    let (mut site, point) = Site::new();
+    site.remove();
+    site.set_state(site.volume("app_data").node.unwrap(), NodeState::Down);
+    site.start(&point).unwrap();
+    site.run(MAX_STEPS);
+    assert_eq!(site.running(), ["db:1", "web:1"]);
+    assert_eq!(site.volume("app_data").stale_copies.len(), 1);
+    let secret = site.0.store.newest_payload(PayloadKind::Secret, "app_key").unwrap();
+    let supplied = &site.0.store.stack_by_name("app").unwrap().spec.project_secrets["app_key"];
+    assert_eq!((secret.data.to_vec(), &secret.id.to_string()), (vec![1], supplied));
+    assert!(site.0.store.restores().all(|restore| restore.plan.is_none()));
+}
+
+#[test]
+fn later_deploy_or_removal_abandons_the_restore() {
+    let (mut site, point) = Site::new();
+    let old = site.copies();
+    site.start(&point).unwrap();
+    assert!(matches!(site.start(&point), Err(RestoreError::InProgress(_))));
+    site.run(8);
+    site.deploy(&app(3));
+    assert_eq!(site.running(), ["db:3", "web:3"]);
+    site.start(&point).unwrap();
+    site.remove();
+    assert_eq!((site.state(), site.copies()), (StackRestoreState::Failed, old));
+    assert!(site.running().is_empty());
+}
+
+#[test]
+fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
+    let (mut site, mut point) = Site::new();
+    let access = Access { role: UserRole::Deployer.into(), stacks: vec!["blog".into()], ..Access::default() };
+    let requester = Requester { author: None, access: Some(&access) };
+    let denied = site.0.commit(|store, context, changes| start(store, (&point, ""), requester, context, changes));
+    assert!(matches!(denied, Err(RestoreError::Denied(_))));
+    point.volumes[0].job.policy.as_mut().unwrap().load = None;
+    assert!(matches!(site.start(&point), Err(RestoreError::NoLoad(_))));
+
+    site.remove();
+    let mut heir = stack_spec("heir", &["db"]);
+    let container = declared(&mut heir, "db").task.get_or_insert_default().container.get_or_insert_default();
+    container.mounts.push(Mount { source: "app_data".into(), target: "/data".into(), ..Mount::default() });
+    site.deploy(&heir);
+    assert!(matches!(site.start(&point), Err(RestoreError::Taken { .. })));
+}

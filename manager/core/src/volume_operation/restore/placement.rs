@@ -1,0 +1,70 @@
+//! Chooses the nodes that receive restored volumes.
+
+use std::sync::Arc;
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::NodeState;
+
+use super::super::{OperationError, group, request};
+use super::{Fill, is_upgraded};
+use crate::store::{Store, Volume};
+
+/// Returns the node for each of `fills`. Volumes that one task uses end up on the same node.
+pub(super) fn targets(store: &Store, fills: &[Fill]) -> Result<Vec<NodeId>, OperationError> {
+    let mut nodes: Vec<Option<NodeId>> =
+        fills.iter().map(|fill| fill.node.or(reachable_node(store, &fill.volume))).collect();
+    while let Some(first) = nodes.iter().position(Option::is_none) {
+        let tied = tied_to(store, fills, first);
+        let node = match tied.iter().find_map(|index| nodes[*index]) {
+            Some(node) => node,
+            None => {
+                let volumes = tied.iter().map(|index| Arc::new(fills[*index].volume.clone()));
+                choose(store, &volumes.collect::<Vec<_>>())?
+            }
+        };
+        for index in tied {
+            nodes[index].get_or_insert(node);
+        }
+    }
+    Ok(nodes.into_iter().flatten().collect())
+}
+
+/// Returns the volume's node if it is up.
+pub(crate) fn reachable_node(store: &Store, volume: &Volume) -> Option<NodeId> {
+    let node = store.node(volume.node?)?;
+    (node.status.state() == NodeState::Ready).then_some(node.id)
+}
+
+/// Returns `first` and the indexes of the fills that must be on the same node.
+fn tied_to(store: &Store, fills: &[Fill], first: usize) -> Vec<usize> {
+    let (mut tied, mut next) = (vec![first], 0);
+    while let Some(member) = tied.get(next).map(|index| &fills[*index].volume) {
+        for (index, other) in fills.iter().enumerate() {
+            if !tied.contains(&index) && group::are_tied(store, member, &other.volume) {
+                tied.push(index);
+            }
+        }
+        next += 1;
+    }
+    tied
+}
+
+/// Returns the node that has the other data of the volumes' users, or else the least busy node on
+/// which they can run. `volumes` must not be empty.
+fn choose(store: &Store, volumes: &[Arc<Volume>]) -> Result<NodeId, OperationError> {
+    let is_tied = |other: &&Arc<Volume>| {
+        !other.is_unwritten() && volumes.iter().any(|one| group::are_tied(store, one, other))
+    };
+    if let Some(node) = store.volumes().filter(is_tied).find_map(|one| reachable_node(store, one)) {
+        return Ok(node);
+    }
+    let mut refusal = None;
+    for node in request::candidates(store, &volumes[0]) {
+        match group::check_target(store, volumes, node) {
+            Ok(()) if is_upgraded(store, node.id) => return Ok(node.id),
+            Ok(()) => refusal = Some(OperationError::OutdatedTarget(node.spec.name.clone())),
+            Err(error) => refusal = refusal.or(Some(error)),
+        }
+    }
+    Err(refusal.unwrap_or_else(|| OperationError::NoTarget(volumes[0].name.clone())))
+}
