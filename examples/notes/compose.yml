@@ -39,6 +39,7 @@ volumes:
       password_secret: backup-password
       credentials_secret: backup-s3
       dump: pg_dumpall -h /tmp
+      load: psql -h /tmp
 
 networks:
   default:

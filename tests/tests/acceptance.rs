@@ -25,3 +25,4 @@ mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;
 mod socket_example;
+mod stack_restore;

@@ -4,6 +4,7 @@ pub(crate) mod backups;
 mod bind_mounts;
 mod capture;
 mod clones;
+mod dumps;
 mod host_data;
 mod lifecycle;
 pub(crate) mod moves;

@@ -5,7 +5,6 @@
 //! container can mount, until the managers have committed them.
 
 mod archive;
-mod restore;
 mod capture;
 mod chunks;
 mod copy;
@@ -13,6 +12,7 @@ mod data;
 mod error;
 mod job;
 mod local_copies;
+mod restore;
 mod run;
 mod save;
 mod source;

@@ -22,8 +22,8 @@ use shoal_proto::v1::{
 };
 
 pub use plan::{PlanOptions, plan};
-pub(crate) use rollback::{restored_spec, unrestored_paths};
 pub use rollback::{RollbackOptions, changed_secrets, restored_source, roll_back};
+pub(crate) use rollback::{restored_spec, unrestored_paths};
 
 use crate::clock_random::Context;
 use crate::store::{Changes, Conflict, Meta, Object, Stack, StackRevision, StackRevisionId, Store};

@@ -120,12 +120,18 @@ fn check_undisturbed(
     if plan.epoch != epoch(store) {
         return Err(OperationError::ClusterRestored.into());
     }
-    if !status.volumes.iter().all(|volume| batch.operations().any(|one| one.id == volume.operation_id)) {
+    if !status
+        .volumes
+        .iter()
+        .all(|volume| batch.operations().any(|one| one.id == volume.operation_id))
+    {
         return Err(OperationError::Canceled.into());
     }
     let is_started = status.state() == StackRestoreState::Stopping
         && services(store, &status.stack).any(|one| one.run.state() != RunState::Stopped);
-    match is_started || version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision) {
+    match is_started
+        || version(store, &status.stack) != (plan.stack_id.clone(), plan.stack_revision)
+    {
         true => Err(RestoreError::Superseded),
         false => Ok(()),
     }

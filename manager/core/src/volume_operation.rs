@@ -6,8 +6,8 @@
 //! commit abandons the operation, and any failure after it is retried.
 
 pub mod backup;
-mod copy;
 mod batch;
+mod copy;
 mod error;
 mod group;
 mod machine;
@@ -24,8 +24,8 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, VolumeId};
 
-pub use copy::start_copy;
 pub(crate) use batch::Batch;
+pub use copy::start_copy;
 pub use error::OperationError;
 pub(crate) use machine::reconcile;
 pub use request::{start_import, start_move};
@@ -170,7 +170,11 @@ pub fn cancel(
             return Err(OperationError::Committed(operation.kind()));
         }
         VolumePhase::Failed => {}
-        _ => Batch::find(store, batch::id(operation)).abandon(&OperationError::Canceled, context, changes),
+        _ => Batch::find(store, batch::id(operation)).abandon(
+            &OperationError::Canceled,
+            context,
+            changes,
+        ),
     }
     Ok(())
 }

@@ -9,11 +9,13 @@ use shoal_core::{deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
-    CloneStackRequest, CloneStackResponse, GetStackRestoreRequest, RestoreStackRequest, StackRestore, ClusterVolume, GetDeployStateRequest,
-    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRevisionRequest,
-    GetStackRevisionResponse, ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState,
-    PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest, ReleaseReservationsResponse,
-    RollbackStackRequest, RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
+    CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
+    GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
+    GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
+    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, PlanStackRequest,
+    PlanStackResponse, ReleaseReservationsRequest, ReleaseReservationsResponse,
+    RestoreStackRequest, RestoreStackResponse, RollbackStackRequest, RollbackStackResponse,
+    StackNode, StackRevisionSummary, StackSource,
 };
 use tonic::{Request, Response, Status};
 
@@ -90,13 +92,22 @@ impl Stacks for Api {
         self.handle_rollback_stack(request.into_inner()).await.map(Response::new)
     }
 
-    async fn restore_stack(&self, request: Request<RestoreStackRequest>) -> Reply<StackRestore> {
-        self.handle_restore_stack(request.into_inner()).await.map(Response::new)
+    async fn restore_stack(
+        &self,
+        request: Request<RestoreStackRequest>,
+    ) -> Reply<RestoreStackResponse> {
+        let restore = Some(self.handle_restore_stack(request.into_inner()).await?);
+        Ok(Response::new(RestoreStackResponse { restore }))
     }
 
-    async fn get_stack_restore(&self, request: Request<GetStackRestoreRequest>) -> Reply<StackRestore> {
+    async fn get_stack_restore(
+        &self,
+        request: Request<GetStackRestoreRequest>,
+    ) -> Reply<GetStackRestoreResponse> {
         let (store, name) = (self.store().await?, request.into_inner().stack);
-        let found = store.latest_restore(&name).map(|one| Response::new(one.status.clone()));
+        let found = store.latest_restore(&name).map(|one| {
+            Response::new(GetStackRestoreResponse { restore: Some(one.status.clone()) })
+        });
         found.ok_or_else(|| Status::not_found(format!("stack {name} has no recent restore")))
     }
 

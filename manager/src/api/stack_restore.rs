@@ -19,11 +19,14 @@ impl Api {
         request: RestoreStackRequest,
     ) -> Result<StackRestore, Status> {
         if request.stack.is_empty() || request.at.is_some() && !request.backup.is_empty() {
-            return Err(Status::invalid_argument("expected a stack, and at most one of at and backup"));
+            return Err(Status::invalid_argument(
+                "expected a stack, and at most one of at and backup",
+            ));
         }
         let point = self.restore_point(&request.stack, request.at, &request.backup).await?;
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
-        let requester = Requester { author: self.author(), access: deployer.map(|one| &one.access) };
+        let requester =
+            Requester { author: self.author(), access: deployer.map(|one| &one.access) };
         let start = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
             stack_restore::start(store, (&point, &request.node), requester, context, changes)
                 .map_err(|error| match (error, deployer) {

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 
-use shoal_tests::{Agent, TestCluster, binary, example, images_missing, serial_guard, skip, until};
+use shoal_tests::{Agent, TestCluster, example, images_missing, serial_guard, skip, until};
 
 use crate::data_safety::backups::{PASSWORD, ctl};
 
@@ -118,16 +117,7 @@ fn database_is_moved_twice_and_restored_from_s3() {
     deploy(&fresh, &repository);
     assert_has_rows(&fresh, &in_files);
 
-    // The documented procedure for a dump.
-    ctl(&fresh, 0, &format!("volume restore notes_data {} --as notes_dump", dump.trim()));
-    ctl(&fresh, 0, "service scale notes_db=0");
-    ctl(&fresh, 0, "volume reset --force notes_data");
-    ctl(&fresh, 0, "service scale notes_db=1");
-    assert_eq!(query(&fresh, "select to_regclass('notes')").trim(), "");
-    let load = "$0 volume export notes_dump | tar -xO | $0 exec -i notes_db psql -h /tmp";
-    let mut shell = Command::new("sh");
-    shell.env("SHOAL_HOST", format!("unix://{}", fresh.socket().display()));
-    let loaded = shell.args(["-c", load]).arg(binary("ctl")).output().unwrap();
-    assert!(loaded.status.success(), "{loaded:?}");
+    query(&fresh, "drop table notes");
+    ctl(&fresh, 0, &format!("volume restore notes_data {} --force", dump.trim()));
     assert_has_rows(&fresh, &in_dump);
 }

@@ -15,7 +15,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupDump, BackupPolicy, DumpLoader};
-use shoal_runtime::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecRequest};
+use shoal_runtime::{
+    ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter, ExecMode, ExecRequest,
+};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
@@ -61,7 +63,8 @@ pub(crate) async fn load(
         done = timeout(limit, work) => done.map_err(|_| BackupError::Timeout(limit))?,
         () = until_disk_full(&dir) => return Err(BackupError::DiskFull),
     };
-    let errors = errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
+    let errors =
+        errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
     let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
     Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported: {errors}")))
 }
@@ -90,8 +93,13 @@ async fn run(
     let signal = if database.handles(number) { number } else { nix::libc::SIGKILL };
     send_signal(&database.node.runtime, &database.id, signal).await?;
     let stopped = timeout(grace.max(STOP_TIMEOUT), exited).await;
-    let (code, output) = stopped.map_err(|_| anyhow!("the database did not stop; check its stop_signal"))??;
-    ensure!([0, 128 + signal].contains(&code), "the database stopped with {}", failure(code, &output));
+    let (code, output) =
+        stopped.map_err(|_| anyhow!("the database did not stop; check its stop_signal"))??;
+    ensure!(
+        [0, 128 + signal].contains(&code),
+        "the database stopped with {}",
+        failure(code, &output)
+    );
     Ok(errors)
 }
 

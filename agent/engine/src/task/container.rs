@@ -117,7 +117,11 @@ async fn image(node: &Node, task: &Task) -> Result<Image, TaskError> {
 }
 
 /// Resolves or pulls the image of a task's spec, with the registry logins in `auth`.
-pub(crate) async fn image_with(node: &Node, task: &Task, auth: RegistryCredentials) -> anyhow::Result<Image> {
+pub(crate) async fn image_with(
+    node: &Node,
+    task: &Task,
+    auth: RegistryCredentials,
+) -> anyhow::Result<Image> {
     let spec = task.spec();
     let (pull, after) = (spec.pull(), spec.pull_after.as_ref().map(std_duration));
     let platform = platform(spec, &host::platform());
@@ -129,12 +133,11 @@ pub(crate) async fn image_with(node: &Node, task: &Task, auth: RegistryCredentia
     let local = local.filter(matches_platform);
     let is_new = local.is_none();
     let reference = || Reference::from_str(&name);
-    let credentials = container::image_mounts::limited(auth, &task.image_limits, &name).for_origin(origin);
+    let credentials =
+        container::image_mounts::limited(auth, &task.image_limits, &name).for_origin(origin);
     match (pull, local) {
         (PullPolicy::Never, None) => {
-            anyhow::bail!(
-                "image {name} is not on this node, and the pull policy is never"
-            );
+            anyhow::bail!("image {name} is not on this node, and the pull policy is never");
         }
         (_, Some(image)) => {
             let is_usable = pull != PullPolicy::Always || {
@@ -150,8 +153,7 @@ pub(crate) async fn image_with(node: &Node, task: &Task, auth: RegistryCredentia
     }
     let platform = platform.unwrap_or_else(Platform::host);
     let reference = reference()?;
-    let image =
-        node.images.pull(&reference, &platform, &credentials, |_| {}).await?;
+    let image = node.images.pull(&reference, &platform, &credentials, |_| {}).await?;
     // Do not retag an existing image, whose tag may have moved to a newer one.
     if is_new && !task.untrusted_tag {
         node.images.adopt_tag(&reference).await?;

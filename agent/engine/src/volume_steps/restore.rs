@@ -28,12 +28,15 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
         }
         // A database may need the files of the other volumes.
         for (name, snapshot) in &snapshots {
-            let mut result = BackupResult { snapshot_id: snapshot.id.clone(), ..BackupResult::default() };
+            let mut result =
+                BackupResult { snapshot_id: snapshot.id.clone(), ..BackupResult::default() };
             if snapshot.dump {
                 result.warnings.extend(load(job, name, &mut dirs).await?);
             }
             if snapshot.inconsistent {
-                result.warnings.push("the files were read while in use, and may be inconsistent".to_owned());
+                result
+                    .warnings
+                    .push("the files were read while in use, and may be inconsistent".to_owned());
             }
             job.set_result(name, result);
         }
@@ -59,7 +62,8 @@ async fn load(
     };
     let failed = |reason| BackupError::Load { volume: name.to_owned(), reason };
     let loader = job.step.loaders.get(name).and_then(|data| DumpLoader::decode(&data[..]).ok());
-    let loader = loader.ok_or_else(|| failed(format!("service {} does not mount it", command.service)))?;
+    let loader =
+        loader.ok_or_else(|| failed(format!("service {} does not mount it", command.service)))?;
     let dir = SafeDir::from_path(dirs.get(name).ok_or(StepError::NotAssigned)?)?;
     let dump = dir.open_file_checked(DUMP_FILE.as_ref())?;
     let dump = dump.ok_or_else(|| failed("it is not a regular file".to_owned()))?;
@@ -84,7 +88,11 @@ async fn unless_restored(
 }
 
 /// Makes the restored data in `dirs` safe and durable, and then writes the marker.
-fn finish_restore(dirs: impl IntoIterator<Item = PathBuf>, marker: &Path, snapshot: String) -> Result<String, StepError> {
+fn finish_restore(
+    dirs: impl IntoIterator<Item = PathBuf>,
+    marker: &Path,
+    snapshot: String,
+) -> Result<String, StepError> {
     for dir in dirs {
         let root = SafeDir::from_path(&dir)?;
         mirror::neutralize_devices(&root)?;

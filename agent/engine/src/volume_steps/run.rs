@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_proto::v1::{ReportVolumeStepRequest, VolumeOperationKind, VolumePhase};
 use tokio::time::{sleep, timeout};
 
-use super::{Job, StepError, archive, restore, copy, save, target};
+use super::{Job, StepError, archive, copy, restore, save, target};
 use crate::node::Node;
 
 /// Interval between checks of whether the users of a volume have stopped.

@@ -20,9 +20,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Options for `ctl stack restore`.
 #[derive(Debug, Args)]
-#[command(after_help = "The stack keeps running until all data is downloaded. Replaced data is kept as \
+#[command(
+    after_help = "The stack keeps running until all data is downloaded. Replaced data is kept as \
                         stale copies.\n\nExamples:\n  ctl stack restore shop\n  ctl stack restore shop --at 6h\n  \
-                        ctl stack restore shop --at 2026-01-31T12:00:00 --dry-run")]
+                        ctl stack restore shop --at 2026-01-31T12:00:00 --dry-run"
+)]
 pub(crate) struct Restore {
     /// Stack name. The stack may have been removed
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -53,18 +55,32 @@ impl Restore {
             node: self.node.unwrap_or_default(),
             dry_run: self.dry_run || !self.force,
         };
-        let mut restore = client.stacks.restore_stack(request.clone()).await?.into_inner();
+        let mut restore = client
+            .stacks
+            .restore_stack(request.clone())
+            .await?
+            .into_inner()
+            .restore
+            .unwrap_or_default();
         print_plan(&restore)?;
         if self.dry_run {
             return Ok(ExitCode::SUCCESS);
         }
         if !self.force {
-            output::note("The stack will restart on this data. The present data is kept as stale copies.");
+            output::note(
+                "The stack will restart on this data. The present data is kept as stale copies.",
+            );
             confirm::accept(&format!("restore stack {}", self.stack), false)?;
             // A backup that ends during the prompt must not change what is restored.
             request.at = restore.backed_up_at.filter(|_| restore.backup.is_empty());
             (request.backup, request.dry_run) = (restore.backup, false);
-            restore = client.stacks.restore_stack(request).await?.into_inner();
+            restore = client
+                .stacks
+                .restore_stack(request)
+                .await?
+                .into_inner()
+                .restore
+                .unwrap_or_default();
         }
         let committed = tokio::select! {
             committed = wait_for_commit(client, restore.clone()) => committed?,
@@ -85,7 +101,10 @@ fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
         output::line(format!("  revision {}: {}", restore.revision, restore.changes))?;
     }
     for volume in &restore.volumes {
-        output::line(format!("  {}: snapshot {:.8} on {}", volume.name, volume.snapshot, volume.node))?;
+        output::line(format!(
+            "  {}: snapshot {:.8} on {}",
+            volume.name, volume.snapshot, volume.node
+        ))?;
     }
     output::warnings(&restore.warnings);
     Ok(())
@@ -96,7 +115,10 @@ fn cancel_hint(restore: &StackRestore) -> String {
     volume.map(|name| format!(" unless you run \"ctl volume cancel {name}\"")).unwrap_or_default()
 }
 
-async fn wait_for_commit(client: &mut Client, mut restore: StackRestore) -> anyhow::Result<StackRestore> {
+async fn wait_for_commit(
+    client: &mut Client,
+    mut restore: StackRestore,
+) -> anyhow::Result<StackRestore> {
     let (id, name) = (restore.id.clone(), restore.stack.clone());
     let request = GetStackRestoreRequest { stack: name.clone() };
     let mut shown = None;
@@ -113,7 +135,7 @@ async fn wait_for_commit(client: &mut Client, mut restore: StackRestore) -> anyh
         shown = Some(restore.state());
         tokio::time::sleep(POLL_INTERVAL).await;
         let get = async || client.stacks.get_stack_restore(request.clone()).await;
-        restore = with_retry(get).await?.into_inner();
+        restore = with_retry(get).await?.into_inner().restore.unwrap_or_default();
         ensure!(restore.id == id, "another restore of {name} has started");
     }
 }
@@ -129,7 +151,8 @@ async fn wait_for_start(client: &mut Client, restore: &StackRestore) -> anyhow::
     };
     let services = found.services.iter().filter(|service| !service.removing);
     let services = services.map(|service| awaited(service, rollout.started_at)).collect();
-    let code = watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
+    let code =
+        watch_rollout(client, services, found.stack.as_ref(), WaitOptions::default()).await?;
     match code == ExitCode::SUCCESS {
         true => output::line(format!("Restored stack {name}"))?,
         false => output::note(format_args!(

@@ -159,11 +159,11 @@ pub(crate) fn limit_loader_images(store: &Store, steps: &mut v1::VolumeSteps) {
 
 /// Adds the parts of the readers that depend on the cluster state.
 fn complete_readers(store: &Store, limits: &mut [ImageLimit]) {
-        for reader in limits.iter_mut().filter_map(|limit| limit.reader.as_mut()) {
-            let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
-            let access = Access { role, stacks, ..Access::default() };
-            let grants = std::mem::take(&mut reader.grants);
-            let current = Policy::new(store, &access).for_user(&reader.user).image_reader();
-            *reader = ImageReader { grants, ..current };
-        }
+    for reader in limits.iter_mut().filter_map(|limit| limit.reader.as_mut()) {
+        let (role, stacks) = (UserRole::Deployer.into(), reader.stacks.clone());
+        let access = Access { role, stacks, ..Access::default() };
+        let grants = std::mem::take(&mut reader.grants);
+        let current = Policy::new(store, &access).for_user(&reader.user).image_reader();
+        *reader = ImageReader { grants, ..current };
+    }
 }

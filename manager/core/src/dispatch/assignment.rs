@@ -53,7 +53,7 @@ impl Assignments {
         let payloads = payloads.map(|payload| (payload.id, Arc::clone(payload))).collect();
         let volumes = store.node_volumes(node).map(|one| (one.id, Arc::clone(one))).collect();
         let mut volume_steps = crate::volume_operation::steps::for_node(store, node);
-limit_loader_images(store, &mut volume_steps);
+        limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
         let local =

@@ -12,8 +12,8 @@ use crate::deploy::DeployError;
 use crate::lookup;
 use crate::stack_history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
-use crate::volume::mounts;
 use crate::upgrade::cluster_protocol;
+use crate::volume::mounts;
 use crate::volume_operation::backup::policy;
 use crate::volume_operation::backup::restore_point::{RestorePoint, VolumePoint};
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
@@ -48,7 +48,11 @@ pub fn start(
         id: id.to_string(),
         stack: name.clone(),
         state: StackRestoreState::Downloading.into(),
-        backed_up_at: point.volumes.iter().filter_map(|one| one.created_at).max_by_key(|at| (at.seconds, at.nanos)),
+        backed_up_at: point
+            .volumes
+            .iter()
+            .filter_map(|one| one.created_at)
+            .max_by_key(|at| (at.seconds, at.nanos)),
         warnings: point.warnings.clone(),
         ..StackRestore::default()
     };
@@ -112,11 +116,14 @@ fn plan(
     status.revision = revision.id.number;
     // The backup has the files of most project paths, unlike a revision.
     let mut rest = revision.clone();
-    let is_saved = |path: &str| point.volumes.iter().any(|one| mounts::overlap(&one.volume.name, path));
+    let is_saved =
+        |path: &str| point.volumes.iter().any(|one| mounts::overlap(&one.volume.name, path));
     rest.source.get_or_insert_default().mounts.retain(|mount| !is_saved(&mount.host_path));
     status.warnings.extend(stack_history::unrestored_paths(store, &rest));
     let secrets = stack_history::changed_secrets(store, &revision).into_iter();
-    status.warnings.extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
+    status
+        .warnings
+        .extend(secrets.map(|name| format!("secret {name} returns to its earlier value")));
     let (mut spec, _) = stack_history::restored_spec(store, &revision, RollbackOptions::default());
     // A version that is created again gets a new ID, and must not count as rotated by hand.
     spec.project_secrets.retain(|_, id| {
@@ -124,7 +131,10 @@ fn plan(
             || spec.payloads.iter().all(|one| one.key != *id || one.keep_data)
     });
     let logins = services(&point.store, &status.stack).filter_map(|service| {
-        Some((service.spec.name.clone(), point.store.payload(service.registry_auth?)?.data.to_vec()))
+        Some((
+            service.spec.name.clone(),
+            point.store.payload(service.registry_auth?)?.data.to_vec(),
+        ))
     });
     StackRestorePlan {
         spec: Some(spec),
@@ -144,7 +154,9 @@ fn fill_for(
 ) -> Fill {
     let old = &saved.volume;
     let has_same_user = |other: &Volume| {
-        !old.per_node && old.slot == other.slot && old.services().any(|one| other.user(one).is_some())
+        !old.per_node
+            && old.slot == other.slot
+            && old.services().any(|one| other.user(one).is_some())
     };
     let current = store.volume_by_name(&old.unique_name()).or(store.volume(old.id));
     // A project directory may have been deployed from another node since.
@@ -156,7 +168,7 @@ fn fill_for(
             slot: old.slot,
             per_node: old.per_node,
             replicas: old.replicas,
-storage: old.storage.clone(),
+            storage: old.storage.clone(),
             ..Volume::new(&old.name, context)
         },
     };
@@ -167,7 +179,8 @@ storage: old.storage.clone(),
     let is_active = |id: &NodeId| {
         store.node(*id).is_some_and(|node| node.spec.availability() == NodeAvailability::Active)
     };
-    let former = reachable_node(store, old).filter(|id| is_active(id) && (old.per_node || old.is_path()));
+    let former =
+        reachable_node(store, old).filter(|id| is_active(id) && (old.per_node || old.is_path()));
     let node = reachable_node(store, &volume).or(fallback.filter(|_| !old.per_node)).or(former);
     let mut job = saved.job.clone();
     // The command may have been added or corrected since the backup.
@@ -189,7 +202,8 @@ fn is_restored(
 ) -> Result<bool, RestoreError> {
     let volume = &fill.volume;
     if volume.per_node && fill.node.is_none() {
-        warnings.push(format!("{volume} of a global service is not restored on an unavailable node"));
+        warnings
+            .push(format!("{volume} of a global service is not restored on an unavailable node"));
         return Ok(false);
     }
     let id = store.stack_by_name(&stack.name).map(|stack| stack.id);
@@ -207,7 +221,9 @@ fn is_restored(
         return Err(RestoreError::Taken { volume: volume.to_string(), service });
     }
     warnings.push(match is_owned {
-        true => format!("service {service} also writes to {volume}, and restarts on the restored data"),
+        true => {
+            format!("service {service} also writes to {volume}, and restarts on the restored data")
+        }
         false => format!(
             "{volume} is not restored, because service {service} outside the stack writes to it; \
              use \"ctl volume restore\""

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::{
-    Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, ClusterState, Dependency, DumpLoader, Mount,
-    NodeState, PayloadKind, PayloadReference, PayloadSpec, ReportVolumeStepRequest, StackPayload,
-    StackRestore, StackSpec, StackVolume, TaskState, UserRole, VolumeCopy,
+    Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, ClusterState, Dependency,
+    DumpLoader, Mount, NodeState, PayloadKind, PayloadReference, PayloadSpec,
+    ReportVolumeStepRequest, StackPayload, StackRestore, StackSpec, StackVolume, TaskState,
+    UserRole, VolumeCopy,
 };
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
@@ -33,10 +34,23 @@ fn app(version: u8) -> StackSpec {
         let task = declared(&mut spec, service).task.get_or_insert_default();
         let container = task.container.get_or_insert_default();
         container.image = format!("{service}:{version}");
-        container.mounts.push(Mount { source: volume.into(), target: "/data".into(), ..Mount::default() });
+        container.mounts.push(Mount {
+            source: volume.into(),
+            target: "/data".into(),
+            ..Mount::default()
+        });
         let (payload_id, target) = ("key".into(), "key".into());
-        container.payloads.push(PayloadReference { kind, payload_id, target, ..Default::default() });
-        spec.volumes.push(StackVolume { key: volume.into(), name: volume.into(), ..Default::default() });
+        container.payloads.push(PayloadReference {
+            kind,
+            payload_id,
+            target,
+            ..Default::default()
+        });
+        spec.volumes.push(StackVolume {
+            key: volume.into(),
+            name: volume.into(),
+            ..Default::default()
+        });
     }
     declared(&mut spec, "web").depends_on =
         vec![Dependency { service: "app_db".into(), required: true, ..Dependency::default() }];
@@ -84,19 +98,24 @@ impl Site {
     fn deploy(&mut self, spec: &StackSpec) {
         self.0.commit(|store, context, changes| {
             deploy_stack(store, spec.clone(), true, context, changes).unwrap();
-            let cause = Cause { origin: "deployed", author: None, source: None, after_failure: false };
+            let cause =
+                Cause { origin: "deployed", author: None, source: None, after_failure: false };
             stack_history::record(store, &spec.name, cause, context, changes).unwrap();
         });
         self.run(MAX_STEPS);
     }
 
     fn remove(&mut self) {
-        self.0.commit(|store, context, changes| remove_stack(store.stack_by_name("app").unwrap(), context, changes));
+        self.0.commit(|store, context, changes| {
+            remove_stack(store.stack_by_name("app").unwrap(), context, changes)
+        });
         self.run(MAX_STEPS);
     }
 
     fn start(&mut self, point: &RestorePoint) -> Result<StackRestore, RestoreError> {
-        self.0.commit(|store, context, changes| start(store, (point, ""), Requester::default(), context, changes))
+        self.0.commit(|store, context, changes| {
+            start(store, (point, ""), Requester::default(), context, changes)
+        })
     }
 
     fn volume(&self, name: &str) -> Volume {
@@ -112,7 +131,8 @@ impl Site {
     }
 
     fn running(&self) -> Vec<String> {
-        let tasks = self.0.store.tasks().filter(|one| one.is_live() && one.state() == TaskState::Running);
+        let tasks =
+            self.0.store.tasks().filter(|one| one.is_live() && one.state() == TaskState::Running);
         let images: BTreeSet<_> = tasks.map(|task| task.spec.container().image.clone()).collect();
         images.into_iter().collect()
     }
@@ -122,7 +142,13 @@ impl Site {
             self.0.now += Duration::from_secs(1);
             let changes = match step % 4 {
                 0 => self.0.with(reconcile).into_vec(),
-                2 => self.0.with(|store, context| Control::new(store).run(store, Duration::ZERO, context)).changes,
+                2 => {
+                    self.0
+                        .with(|store, context| {
+                            Control::new(store).run(store, Duration::ZERO, context)
+                        })
+                        .changes
+                }
                 agent => {
                     self.run_agent(if agent == 1 { "app_data" } else { "app_files" }, "");
                     continue;
@@ -141,7 +167,9 @@ impl Site {
             self.edit_node(id, |node| drop(node.description.volumes.insert(name.into(), copy)));
         }
         let operation = volume.operation.clone().unwrap_or_default();
-        let Some(node) = operation.acting_node().and_then(|id| id.parse().ok()) else { return false };
+        let Some(node) = operation.acting_node().and_then(|id| id.parse().ok()) else {
+            return false;
+        };
         let request = ReportVolumeStepRequest {
             operation_id: operation.id,
             phase: operation.phase,
@@ -179,7 +207,9 @@ fn fault_at_any_step_restores_everything_or_nothing() {
             assert!(state != StackRestoreState::Downloading || site.running().len() == 2, "{case}");
             match fault {
                 "node" => site.set_state(node, NodeState::Down),
-                "cancel" => drop(site.0.commit(|store, context, changes| cancel(store, &id, context, changes))),
+                "cancel" => drop(
+                    site.0.commit(|store, context, changes| cancel(store, &id, context, changes)),
+                ),
                 _ if site.run_agent("app_files", "disk full") => {}
                 _ => continue,
             }
@@ -188,7 +218,11 @@ fn fault_at_any_step_restores_everything_or_nothing() {
                 assert!(site.copies().is_disjoint(&old), "{case}");
                 assert_eq!(site.running(), ["db:1", "web:1"], "{case}");
             } else {
-                assert_eq!((site.state(), site.copies()), (StackRestoreState::Failed, old), "{case}");
+                assert_eq!(
+                    (site.state(), site.copies()),
+                    (StackRestoreState::Failed, old),
+                    "{case}"
+                );
                 assert_eq!(site.running(), ["db:2", "web:2"], "{case}");
             }
             assert_eq!(site.0.store.busy_volumes().count(), 0, "{case}");
@@ -201,7 +235,9 @@ fn fault_at_any_step_restores_everything_or_nothing() {
 fn only_the_databases_node_gets_the_image_and_secrets_of_the_backup() {
     let (mut site, point) = Site::new();
     site.start(&point).unwrap();
-    let sent = |name| steps::for_node(&site.0.store, site.volume(name).node.unwrap()).steps.remove(0).loaders;
+    let sent = |name| {
+        steps::for_node(&site.0.store, site.volume(name).node.unwrap()).steps.remove(0).loaders
+    };
     assert!(sent("app_files").is_empty());
     let loader = DumpLoader::decode(&sent("app_data")["app_data"][..]).unwrap();
     assert_eq!(loader.payloads[0].data, [1]);
@@ -241,17 +277,28 @@ fn later_deploy_or_removal_abandons_the_restore() {
 #[test]
 fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
     let (mut site, mut point) = Site::new();
-    let access = Access { role: UserRole::Deployer.into(), stacks: vec!["blog".into()], ..Access::default() };
+    let access = Access {
+        role: UserRole::Deployer.into(),
+        stacks: vec!["blog".into()],
+        ..Access::default()
+    };
     let requester = Requester { author: None, access: Some(&access) };
-    let denied = site.0.commit(|store, context, changes| start(store, (&point, ""), requester, context, changes));
+    let denied = site
+        .0
+        .commit(|store, context, changes| start(store, (&point, ""), requester, context, changes));
     assert!(matches!(denied, Err(RestoreError::Denied(_))));
     point.volumes[0].job.policy.as_mut().unwrap().load = None;
     assert!(matches!(site.start(&point), Err(RestoreError::NoLoad(_))));
 
     site.remove();
     let mut heir = stack_spec("heir", &["db"]);
-    let container = declared(&mut heir, "db").task.get_or_insert_default().container.get_or_insert_default();
-    container.mounts.push(Mount { source: "app_data".into(), target: "/data".into(), ..Mount::default() });
+    let container =
+        declared(&mut heir, "db").task.get_or_insert_default().container.get_or_insert_default();
+    container.mounts.push(Mount {
+        source: "app_data".into(),
+        target: "/data".into(),
+        ..Mount::default()
+    });
     site.deploy(&heir);
     assert!(matches!(site.start(&point), Err(RestoreError::Taken { .. })));
 }

@@ -13,9 +13,8 @@ use std::sync::Arc;
 
 use shoal_proto::spec::volume::is_valid_name;
 use shoal_proto::v1::{
-    BackUpVolumeRequest, BackupJob, BackupPolicy, BackupRepository, BackupSource, BackupStatus,
-    NodeState, ReadSnapshotsRequest,  VolumeOperation,
-    VolumeOperationKind as Kind, VolumePhase,
+    BackUpVolumeRequest, BackupRepository, BackupSource, BackupStatus, NodeState,
+    ReadSnapshotsRequest,
 };
 
 pub(crate) use begin::begin;
@@ -25,8 +24,8 @@ pub(crate) use schedule::BackupScheduler;
 
 pub(super) use history::record_result;
 
+use super::OperationError;
 pub use super::restore::start_restore;
-use super::{OperationError, new, start};
 use crate::clock_random::Context;
 use crate::lookup::{self, LookupError};
 use crate::store::{Changes, Node, Store, Volume};

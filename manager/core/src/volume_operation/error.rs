@@ -26,7 +26,9 @@ pub enum OperationError {
     Busy(#[from] Busy),
     #[error("the {0} has already been committed and cannot be canceled")]
     Committed(VolumeOperationKind),
-    #[error("this restore needs a newer version of Shoal on node {0} and all managers; see \"ctl status\"")]
+    #[error(
+        "this restore needs a newer version of Shoal on node {0} and all managers; see \"ctl status\""
+    )]
     OutdatedTarget(String),
     #[error("the original cluster may still use {0}; restore it after \"ctl cluster resume\"")]
     SharedWithOriginal(String),

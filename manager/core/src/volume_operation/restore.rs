@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_proto::v1::{
-    BackupJob, BackupPolicy, RestoreVolumeRequest, VolumeOperation, VolumeOperationKind, VolumePhase,
+    BackupJob, BackupPolicy, RestoreVolumeRequest, VolumeOperation, VolumeOperationKind,
+    VolumePhase,
 };
 use shoal_proto::{Feature, NodeId, VolumeId};
 
@@ -75,7 +76,9 @@ pub fn outcome(store: &Store, batch: &str) -> Option<Result<(), OperationError>>
     let all = store.volumes().filter_map(|volume| volume.operation.as_ref());
     match all.filter(|one| one.batch == batch).min_by_key(|one| one.phase) {
         None => Some(Err(OperationError::Unknown)),
-        Some(one) if one.phase() == VolumePhase::Failed => Some(Err(OperationError::Step(one.error.clone()))),
+        Some(one) if one.phase() == VolumePhase::Failed => {
+            Some(Err(OperationError::Step(one.error.clone())))
+        }
         Some(one) => (!one.is_running()).then_some(Ok(())),
     }
 }

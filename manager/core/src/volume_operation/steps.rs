@@ -34,7 +34,11 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
                 .collect(),
             volumes: volumes.iter().map(|one| (one.name.clone(), one.copy_id.clone())).collect(),
             source_address: source.map(|node| node.status.address.clone()).unwrap_or_default(),
-            loaders: super::restore::loader::for_step(store, (operation, &volumes), &node.to_string()),
+            loaders: super::restore::loader::for_step(
+                store,
+                (operation, &volumes),
+                &node.to_string(),
+            ),
             images: pulled.map(|service| service.image_to_prefetch()).collect(),
         }
     });

@@ -50,15 +50,21 @@ impl Database {
         task::expand_templates(node, &mut task)?;
         let login = loader.login.as_ref().and_then(|one| RegistryAuth::decode(&*one.data).ok());
         let image = task::image_with(node, &task, node.registry_auth(login)).await?;
-        let (spec, config) = (task.spec().container(), image.config.config().clone().unwrap_or_default());
+        let (spec, config) =
+            (task.spec().container(), image.config.config().clone().unwrap_or_default());
         let is_set = |list: &Option<Vec<String>>| list.as_ref().is_some_and(|all| !all.is_empty());
         let database = Self {
             node: node.clone(),
             id,
             pid: 0,
             health_check: Check::resolve(spec, image.health_check.as_ref()),
-            is_server: is_set(config.exposed_ports()) || is_set(config.entrypoint()) || !spec.command.is_empty(),
-            stop: (container::stop_signal(spec, config.stop_signal().as_deref()), container::grace(spec)),
+            is_server: is_set(config.exposed_ports())
+                || is_set(config.entrypoint())
+                || !spec.command.is_empty(),
+            stop: (
+                container::stop_signal(spec, config.stop_signal().as_deref()),
+                container::grace(spec),
+            ),
             input: None,
             scratch: None,
         };
@@ -76,18 +82,23 @@ impl Database {
         let mut spec = isolated(task.spec().container());
         mounts::hide_init_scripts(&mut spec);
         let snapshot = node.images.prepare_snapshot(id, &image).await?;
-        let namespaces = container::namespaces(&spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
+        let namespaces =
+            container::namespaces(&spec, |name| Ok::<_, UnknownMode>(name.to_owned()))?;
         let ids = container::id_mapping(node, id, &spec, &namespaces)?;
-        let name = Some(spec.user.clone()).filter(|user| !user.is_empty()).or(config.user().clone());
+        let name =
+            Some(spec.user.clone()).filter(|user| !user.is_empty()).or(config.user().clone());
         let rootfs = container::rootfs(snapshot.clone());
         let scratch = &*self.scratch.insert(Scratch::new(&node.data_dir));
         let files = tokio::task::block_in_place(|| {
             let user = node.runtime.resolve_user(&rootfs, &name.unwrap_or_default())?;
             let sent = |used: &PayloadReference| {
                 let found = loader.payloads.iter().find(|one| one.id == used.payload_id);
-                found.cloned().ok_or_else(|| anyhow!("{} {} does not exist", used.kind(), used.name))
+                found
+                    .cloned()
+                    .ok_or_else(|| anyhow!("{} {} does not exist", used.kind(), used.name))
             };
-            let mounts = Mounts { node, task: &task, staged: &staged, scratch, rootfs: &rootfs, user, ids };
+            let mounts =
+                Mounts { node, task: &task, staged: &staged, scratch, rootfs: &rootfs, user, ids };
             let mut files = mounts.replace(&mut spec).context("cannot prepare its volumes")?;
             files.extend(secrets_configs::inject(node, &task, &mut spec, (user, ids), &sent)?);
             anyhow::Ok(files)
@@ -106,7 +117,14 @@ impl Database {
             image: &image_config,
             image_id: &image.id.to_string(),
             labels: &BTreeMap::new(),
-            sandbox: &Sandbox { hostname, addresses, namespaces, files, image_limits, ..Sandbox::default() },
+            sandbox: &Sandbox {
+                hostname,
+                addresses,
+                namespaces,
+                files,
+                image_limits,
+                ..Sandbox::default()
+            },
             console_size: (0, 0),
         };
         let attach = node.runtime.attach_as_owner(id);
@@ -119,7 +137,8 @@ impl Database {
     /// Returns whether the main process may react to a signal: it catches, blocks or waits for it, or
     /// has other threads that may do so (proc_pid_status(5)).
     pub(super) fn handles(&self, signal: i32) -> bool {
-        let read = |file| fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
+        let read =
+            |file| fs::read_to_string(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
         let status = read("status");
         let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let has_signal = |name| {

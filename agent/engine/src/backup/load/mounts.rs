@@ -51,7 +51,8 @@ impl Mounts<'_> {
         for (number, mount) in all.into_iter().enumerate() {
             let claim = self.task.volume_claims.iter().find(|claim| claim.target == mount.target);
             let restored = claim.and_then(|claim| self.staged.dirs.get_key_value(&claim.name));
-            let (host, state_dir) = (Path::new(&mount.source), self.scratch.subdir(&number.to_string())?);
+            let (host, state_dir) =
+                (Path::new(&mount.source), self.scratch.subdir(&number.to_string())?);
             let dir = match (mount.r#type(), restored) {
                 (MountType::Tmpfs | MountType::Image, _) => {
                     container.mounts.push(mount);
@@ -64,7 +65,12 @@ impl Mounts<'_> {
                 (_, Some((_, dir))) => dir.clone(),
                 (MountType::Bind, _) if host.is_file() || mount.read_only && host.is_dir() => {
                     let (propagation, recursive) = Default::default();
-                    container.mounts.push(Mount { read_only: true, propagation, recursive, ..mount });
+                    container.mounts.push(Mount {
+                        read_only: true,
+                        propagation,
+                        recursive,
+                        ..mount
+                    });
                     continue;
                 }
                 // A socket, or a path that this node does not have.
@@ -97,7 +103,11 @@ impl Mounts<'_> {
         }
         let (uid, gid) = self.ids.filter(|_| !is_volume).map_or((0, 0), |ids| (ids.uid, ids.gid));
         if fs::metadata(&files)?.uid() == 0 {
-            chown(files, Some(uid.saturating_add(self.user.0)), Some(gid.saturating_add(self.user.1)))?;
+            chown(
+                files,
+                Some(uid.saturating_add(self.user.0)),
+                Some(gid.saturating_add(self.user.1)),
+            )?;
         }
         Ok(())
     }
@@ -110,7 +120,9 @@ impl Mounts<'_> {
                 .open_dir_nofollow(clean(Path::new(&mount.source)).strip_prefix("/")?),
         };
         let mut stream = Cursor::new(vec![0; MAX_COPIED_BYTES].into_boxed_slice());
-        let read = source.and_then(|root| mirror::send(&root, mirror::Pass::FINAL, &mut io::empty(), &mut stream));
+        let read = source.and_then(|root| {
+            mirror::send(&root, mirror::Pass::FINAL, &mut io::empty(), &mut stream)
+        });
         let dir = state_dir.join("files");
         fs::create_dir(&dir)?;
         if read.is_ok() {

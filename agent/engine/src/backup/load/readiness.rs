@@ -56,7 +56,9 @@ fn listener(line: &str) -> Option<IpAddr> {
     let mut fields = line.split_whitespace();
     let (hex, _port) = fields.nth(1)?.split_once(':')?;
     fields.nth(1).filter(|state| *state == TCP_LISTEN)?;
-    let words = (0..hex.len()).step_by(8).filter_map(|at| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok());
+    let words = (0..hex.len())
+        .step_by(8)
+        .filter_map(|at| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok());
     let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
     let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
     Some(v4.or(<[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?.to_canonical())
@@ -69,7 +71,8 @@ mod tests {
     #[test]
     fn only_a_listener_beyond_loopback_is_the_final_server() {
         let is_final = |address: &str, state| {
-            listener(&format!("0: {address}:1538 00000000:0000 {state} 0")).is_some_and(|ip| !ip.is_loopback())
+            listener(&format!("0: {address}:1538 00000000:0000 {state} 0"))
+                .is_some_and(|ip| !ip.is_loopback())
         };
         assert!(is_final("00000000", "0A") && is_final(&"0".repeat(32), "0A"));
         assert!(!is_final("00000000", "01") && !is_final("0100007F", "0A"));

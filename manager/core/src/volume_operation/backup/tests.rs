@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{BackupDump, PayloadSpec, StackPayload, StackSpec, StackVolume, VolumeState};
+use shoal_proto::v1::{
+    BackupDump, BackupPolicy, PayloadKind, PayloadSpec, RestoreVolumeRequest, StackPayload,
+    StackSpec, StackVolume, VolumeOperationKind as Kind, VolumePhase, VolumeState,
+};
 
 use super::*;
 use crate::secrets_configs;
