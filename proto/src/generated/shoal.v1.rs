@@ -25628,6 +25628,40 @@ impl ::prost::Name for GetStackRestoreRequest {
         "/shoal.v1.GetStackRestoreRequest".into()
     }
 }
+/// Response of Stacks.RestoreStack.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreStackResponse {
+    /// The restore.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<StackRestore>,
+}
+impl ::prost::Name for RestoreStackResponse {
+    const NAME: &'static str = "RestoreStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RestoreStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RestoreStackResponse".into()
+    }
+}
+/// Response of Stacks.GetStackRestore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetStackRestoreResponse {
+    /// The restore.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<StackRestore>,
+}
+impl ::prost::Name for GetStackRestoreResponse {
+    const NAME: &'static str = "GetStackRestoreResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.GetStackRestoreResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.GetStackRestoreResponse".into()
+    }
+}
 /// A restore of a stack.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackRestore {
@@ -26606,7 +26640,7 @@ pub mod stacks_client {
         pub fn restore_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreStackRequest>,
-        ) -> crate::grpc::Reply<'_, super::StackRestore>
+        ) -> crate::grpc::Reply<'_, super::RestoreStackResponse>
         where
             T: Send,
             T::Future: Send,
@@ -26621,7 +26655,7 @@ pub mod stacks_client {
         pub fn get_stack_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStackRestoreRequest>,
-        ) -> crate::grpc::Reply<'_, super::StackRestore>
+        ) -> crate::grpc::Reply<'_, super::GetStackRestoreResponse>
         where
             T: Send,
             T::Future: Send,
@@ -26738,12 +26772,18 @@ pub mod stacks_server {
         async fn restore_stack(
             &self,
             request: tonic::Request<super::RestoreStackRequest>,
-        ) -> std::result::Result<tonic::Response<super::StackRestore>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreStackResponse>,
+            tonic::Status,
+        >;
         /// Returns the running or most recent restore of a stack.
         async fn get_stack_restore(
             &self,
             request: tonic::Request<super::GetStackRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::StackRestore>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::GetStackRestoreResponse>,
+            tonic::Status,
+        >;
         /// Returns what a client needs to convert a compose project to a spec. The stack need not exist.
         async fn get_deploy_state(
             &self,
@@ -26977,8 +27017,9 @@ crate::grpc::wire_message!(PlanStackResponse);
 crate::grpc::wire_message!(RollbackStackRequest);
 crate::grpc::wire_message!(RollbackStackResponse);
 crate::grpc::wire_message!(RestoreStackRequest);
-crate::grpc::wire_message!(StackRestore);
+crate::grpc::wire_message!(RestoreStackResponse);
 crate::grpc::wire_message!(GetStackRestoreRequest);
+crate::grpc::wire_message!(GetStackRestoreResponse);
 crate::grpc::wire_message!(GetDeployStateRequest);
 crate::grpc::wire_message!(GetDeployStateResponse);
 crate::grpc::wire_message!(ReleaseReservationsRequest);
