@@ -161,7 +161,9 @@ impl<'a> Restic<'a> {
             let stalled = async {
                 loop {
                     ticks.tick().await;
-                    if watchdog.idle_time(start.elapsed(), meter()) >= limit {
+                    // Without counters, only the short commands have a limit.
+                    let activity = meter().or((limit == CONNECT_TIMEOUT).then(Default::default));
+                    if watchdog.idle_time(start.elapsed(), activity) >= limit {
                         break;
                     }
                 }

@@ -6,6 +6,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_docker::object;
 use shoal_proto::ByteSize;
+use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{
     BackUpVolumeRequest, BackupRepository, BackupResult, BackupSource, BackupStatus,
     GetInfoRequest, ListClusterVolumesRequest, RestoreVolumeRequest, VolumeOperationKind,
@@ -150,6 +151,9 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
             false => output::note(format_args!("Also backed up {name} as snapshot {id}")),
         }
         note_result(name, &result);
+    }
+    if let Some(pause) = operation.results.values().find_map(|result| result.pause) {
+        output::note(format_args!("The services were paused for {:.0?}", std_duration(&pause)));
     }
     match operation.kind() {
         VolumeOperationKind::OfflineBackup => wait_for_users(client, &ended).await,
