@@ -11,6 +11,7 @@ mod docker_swarm;
 mod encryption_faults;
 mod gateways;
 mod grpcurl;
+mod host_path_backups;
 mod ingress_updates;
 mod laptop;
 mod move_faults;

@@ -9,6 +9,6 @@ mod host_data;
 mod lifecycle;
 pub(crate) mod moves;
 mod node_loss;
-mod project;
+pub(crate) mod project;
 mod replicas;
 mod snapshots;

@@ -6,32 +6,32 @@ use serde_json::Value;
 use shoal_tests::{Agent, Output, until};
 
 /// Runs a `ctl` command line that has no quoted arguments, and expects success.
-pub(super) fn ctl(agent: &Agent, line: &str) -> Output {
+pub(crate) fn ctl(agent: &Agent, line: &str) -> Output {
     agent.expect_exit(0, &Vec::from_iter(line.split_whitespace()))
 }
 
 /// Runs a `ctl` command line and expects it to fail with all of `words`.
-pub(super) fn refused(agent: &Agent, line: &str, words: &[&str]) {
+pub(crate) fn refused(agent: &Agent, line: &str, words: &[&str]) {
     assert_mentions(&agent.expect_exit(1, &Vec::from_iter(line.split_whitespace())), words);
 }
 
-pub(super) fn assert_mentions(output: &Output, words: &[&str]) {
+pub(crate) fn assert_mentions(output: &Output, words: &[&str]) {
     for word in words {
         assert!(output.stderr.contains(word), "expected {word:?} in {output:#?}");
     }
 }
 
-pub(super) const DEPLOY: &str = "stack deploy -f /srv/t/compose.yml --monitor 0s --timeout 60s t";
+pub(crate) const DEPLOY: &str = "stack deploy -f /srv/t/compose.yml --monitor 0s --timeout 60s t";
 
 /// Writes a file in the node's project directory.
-pub(super) fn write_file(agent: &Agent, name: &str, text: &str) {
+pub(crate) fn write_file(agent: &Agent, name: &str, text: &str) {
     let path = agent.host_path("/srv/t").join(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
 /// Writes a compose file with a sleeping service for each `(name, replicas, mounts)`.
-pub(super) fn compose(agent: &Agent, services: &[(&str, u32, &str)], volumes: &str) {
+pub(crate) fn compose(agent: &Agent, services: &[(&str, u32, &str)], volumes: &str) {
     let mut text = format!("volumes: {{{volumes}}}\nservices:\n");
     for (name, replicas, mounts) in services {
         text += &format!(
@@ -49,12 +49,12 @@ pub(super) fn compose(agent: &Agent, services: &[(&str, u32, &str)], volumes: &s
 }
 
 /// Writes `text` to a file in a task's container.
-pub(super) fn write(agent: &Agent, task: &str, path: &str, text: &str) {
+pub(crate) fn write(agent: &Agent, task: &str, path: &str, text: &str) {
     agent.must(&["exec", task, "sh", "-c", &format!("printf {text} >{path}")]);
 }
 
 /// Waits until a task runs and has `text` in a file. A missing file counts as empty.
-pub(super) fn expect(agent: &Agent, task: &str, path: &str, text: &str) {
+pub(crate) fn expect(agent: &Agent, task: &str, path: &str, text: &str) {
     let read = || {
         let output = agent.ctl(&["exec", task, "sh", "-c", &format!("cat {path}; true")]);
         if output.code == 0 { Ok(output.stdout) } else { Err(agent.ctl(&["stack", "ps", "t"])) }
@@ -65,7 +65,7 @@ pub(super) fn expect(agent: &Agent, task: &str, path: &str, text: &str) {
 }
 
 /// Waits until the service has a pending task whose reason has all of `words`.
-pub(super) fn expect_pending(agent: &Agent, service: &str, words: &[&str]) {
+pub(crate) fn expect_pending(agent: &Agent, service: &str, words: &[&str]) {
     let statuses = || {
         let listed = agent.must(&["service", "ps", "--format", "api", service]);
         let tasks: Vec<Value> = serde_json::from_str(&listed).unwrap();
@@ -78,14 +78,14 @@ pub(super) fn expect_pending(agent: &Agent, service: &str, words: &[&str]) {
 }
 
 /// Waits until `volume ls --all-nodes` has the line `NAME NODE STATUS USERS`.
-pub(super) fn expect_listed(agent: &Agent, line: &str) {
+pub(crate) fn expect_listed(agent: &Agent, line: &str) {
     let format = "{{.Name}} {{.Node}} {{.Status}} {{.Users}}";
     let list = || agent.must(&["volume", "ls", "--all-nodes", "--format", format]);
     until(line, list, |listed| listed.lines().any(|one| one.trim() == line));
 }
 
 /// Waits until `node` has a status such as `Down`.
-pub(super) fn expect_node(agent: &Agent, node: &str, status: &str) {
+pub(crate) fn expect_node(agent: &Agent, node: &str, status: &str) {
     let line = format!("{node} {status}");
     let list = || agent.ctl(&["node", "ls", "--format", "{{.Hostname}} {{.Status}}"]).stdout;
     until(&line, list, |listed| listed.lines().any(|one| one == line));

@@ -87,6 +87,10 @@ impl Volumes {
         }
         match self.attach(operation, name)? {
             None if is_backup_only(record) => Err(VolumeError::External(name.clone())),
+            Some(path) if is_backup_only(record) => {
+                self.check_still_mounted(name, &path).map_err(at(&path))?;
+                Ok(Some(path))
+            }
             path => Ok(path),
         }
     }

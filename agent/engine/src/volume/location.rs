@@ -1,16 +1,21 @@
 //! Detects that a volume's data is no longer where it was: the disk of a host directory is not
 //! mounted, or the data directory was replaced by another.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use shoal_proto::spec::volume::Kind;
+use shoal_proto::volume::file_name;
 
 use super::identity::Identity;
+use super::records::is_empty;
 use super::{CopyError, VolumeError, Volumes, external_mount};
+
+/// Directory with a symlink to the mount point of each host directory that has no identity.
+const MOUNT_POINTS: &str = ".mount-points";
 
 /// Identifies a directory across reboots, which may change device numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +76,30 @@ impl Volumes {
             let _ = self.set_identity(&new);
         }
         Ok(checked?)
+    }
+
+    /// Checks that a host directory without an identity is not the empty mount point of the
+    /// filesystem that it was on at the last check.
+    pub(super) fn check_still_mounted(&self, name: &str, path: &Path) -> io::Result<()> {
+        let file = self.dir.join(MOUNT_POINTS).join(file_name(name));
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let (old, new) = (fs::read_link(&file).ok(), mount_point_of(&path));
+        match &old {
+            _ if old == new => return Ok(()),
+            Some(old)
+                if path.starts_with(old)
+                    && !is_mounted(old)
+                    && (is_empty(&path) || !path.exists()) =>
+            {
+                let old = old.display();
+                return Err(io::Error::other(format!(
+                    "its filesystem is no longer mounted at {old}"
+                )));
+            }
+            Some(_) => fs::remove_file(&file)?,
+            None => fs::create_dir_all(self.dir.join(MOUNT_POINTS))?,
+        }
+        new.map_or(Ok(()), |new| symlink(new, file))
     }
 
     /// Remembers the location of a plain volume that no container has mounted in this release.

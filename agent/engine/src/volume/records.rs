@@ -181,7 +181,7 @@ impl Volumes {
     }
 }
 
-fn is_empty(path: &Path) -> bool {
+pub(super) fn is_empty(path: &Path) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
         Err(_) => fs::metadata(path).is_ok_and(|file| file.len() == 0),

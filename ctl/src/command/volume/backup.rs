@@ -36,7 +36,8 @@ const TABLE: Table<'_> = Table {
 /// A volume and the repository of its backups.
 #[derive(Debug, Args)]
 pub(crate) struct VolumeRepository {
-    /// Volume name, or NAME@NODE for a volume of a global service
+    /// Volume name or host path; NAME@NODE selects among several of the same name
+    #[arg(value_parser = super::recover::record_name)]
     volume: String,
     /// Use this directory on the node, or s3:[https://]HOST/BUCKET[/PREFIX] [default: from the
     /// volume's policy]
