@@ -31,6 +31,7 @@ use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::projects_server::ProjectsServer;
+use shoal_proto::v1::state_backups_server::StateBackupsServer;
 use shoal_proto::v1::stats_server::StatsServer;
 use shoal_proto::v1::volume_transfer_server::VolumeTransferServer;
 use shoal_proto::v1::volumes_server::VolumesServer;
@@ -137,6 +138,10 @@ impl Apis {
             .add_service(
                 VolumeTransferServer::new(self.volumes.clone())
                     .max_decoding_message_size(MAX_CHUNK_BYTES),
+            )
+            .add_service(
+                StateBackupsServer::new(self.volumes.clone())
+                    .max_decoding_message_size(shoal_rpc::client::MAX_MESSAGE),
             )
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))

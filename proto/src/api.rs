@@ -2,6 +2,7 @@
 //!
 //! Performs no I/O and may depend on any other module of this crate.
 
+mod backup_run;
 mod alert;
 pub(crate) mod assignments;
 pub mod error_info;

@@ -13,6 +13,7 @@ mod save;
 mod scratch;
 mod secrets;
 mod snapshots;
+pub(crate) mod state;
 mod watchdog;
 
 use std::path::Path;

@@ -5,6 +5,7 @@
 pub(super) mod builds;
 pub(super) mod containers;
 pub(super) mod images;
+mod state_backups;
 pub(super) mod stats;
 mod status;
 mod volume_transfer;

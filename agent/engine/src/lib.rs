@@ -26,6 +26,7 @@ mod task_logs;
 mod volume;
 mod volume_steps;
 
+pub use backup::state::{StateError, StateRepository};
 pub use build::CommandRunner;
 pub use client_disconnect::Caller;
 pub use container::dns_clients::restore as restore_dns_clients;

@@ -69,7 +69,7 @@ impl VolumeSteps {
         Self { standalone, tls, states: Arc::default(), reads, local_copies }
     }
 
-    fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         self.standalone.node()
     }
 

@@ -2,6 +2,7 @@
 //!
 //! May depend on `store` and the layers below it.
 
+mod backup;
 pub(crate) mod commit;
 pub(crate) mod import;
 pub(crate) mod load;

@@ -180,6 +180,24 @@ pub fn is_repeated(
         })
 }
 
+/// Returns a stack's latest revision with the changes since its deploy, and with its payloads' data.
+#[must_use]
+pub fn as_running(store: &Store, name: &str) -> Option<StackRevision> {
+    let stack = store.stack_by_name(name)?;
+    let last = store.stack_revisions(stack.id).next_back();
+    let source = last.and_then(|last| last.source.as_ref());
+    let cause = Cause { origin: "running", author: None, source, after_failure: false };
+    let running = snapshot::take(store, name);
+    let edits = last.map(|last| last.edits.clone()).unwrap_or_default();
+    let revision = revision(stack, stack.revision, &running, &running, cause);
+    Some(with_data(store, &StackRevision { edits, ..revision }))
+}
+
+/// Returns `revision` with the data of the stack's own payloads.
+pub(crate) fn with_data(store: &Store, revision: &StackRevision) -> StackRevision {
+    StackRevision { snapshot: snapshot::with_data(store, &revision.snapshot), ..revision.clone() }
+}
+
 /// Drops the project from a source that is too large to store. Returns a warning in that case.
 pub fn limit_source(source: &mut Option<StackSource>) -> Option<String> {
     let large = source.take_if(|source| source.encoded_len() > MAX_SOURCE_BYTES)?;

@@ -416,7 +416,7 @@ impl ArchivedImage {
     }
 }
 
-fn store_layer(
+pub(super) fn store_layer(
     store: &Arc<Inner>,
     name: &str,
     file: &Path,

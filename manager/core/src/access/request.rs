@@ -72,6 +72,15 @@ impl Policy<'_> {
             }
             "SetStackRunState" => lookup::stack(self.store, &target(message)?)?.spec.name.clone(),
             "RestoreStack" | "GetStackRestore" => target(message)?,
+            "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
+                let name = target(message)?;
+                let stack = match method {
+                    "GetBackupRun" => self.store.backup_run(&name).map(|one| one.run.stack.clone()),
+                    _ => Some(name),
+                };
+                let denied = || Denied::Admin { subject: "a backup of the cluster".to_owned() };
+                stack.filter(|name| !name.is_empty()).ok_or_else(denied)?
+            }
             "DeployStack" => nested_target(message)?,
             "PlanStack" => {
                 let deploy = PlanTarget::decode(message)?.deploy.unwrap_or_default();

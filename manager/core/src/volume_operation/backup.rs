@@ -7,6 +7,8 @@ pub(super) mod begin;
 pub mod check;
 pub(crate) mod history;
 pub mod policy;
+pub mod restore_point;
+pub mod run;
 mod schedule;
 
 use std::sync::Arc;

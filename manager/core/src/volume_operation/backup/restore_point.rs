@@ -1,0 +1,220 @@
+//! Resolves a stack and a time to what a restore or a clone needs: a revision, its images and one
+//! snapshot per volume. Every part that is not from the selected backup comes with a warning.
+
+mod select;
+
+use shoal_proto::Timestamp;
+use shoal_proto::v1::{BackupJob, BackupPolicy, BackupRunVolume, BackupSummary, VolumeSnapshot};
+use shoal_proto::volume::snapshot::{self, SelectError};
+
+pub use select::select;
+use select::{describe_time, is_by};
+
+use super::run::{self, contents};
+use super::{PolicyError, policy};
+use crate::stack_history;
+use crate::store::{StackRevision, Store, Volume};
+
+/// The reason why there is no restore point.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum PointError {
+    #[error("there is no backup of {0}; list the backups with \"ctl backup ls\"")]
+    NoBackup(String),
+    #[error("there is no backup from {at} or earlier; the oldest is from {oldest}")]
+    TooEarly { at: String, oldest: String },
+    #[error("{count} backups of {subject} have the ID {id:?}; list them with \"ctl backup ls\"")]
+    NoUniqueMatch { subject: String, id: String, count: usize },
+    #[error("select a backup either by its ID or by a time, not both")]
+    IdAndTime,
+    #[error("several clusters have written backups to this repository; select one by its ID: {0}")]
+    Histories(String),
+    #[error(
+        "stack {0} has no backups: the cluster has no backup policy, and no deployed volume of the \
+         stack has its own repository"
+    )]
+    NoPolicy(String),
+    #[error(
+        "volume {0} has no snapshot of that time; select another backup, or restore single volumes \
+         with \"ctl volume restore\""
+    )]
+    NoSnapshot(String),
+    #[error("volume {0}: {1}")]
+    Snapshot(String, SelectError),
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+}
+
+/// A stack as a backup has it.
+#[derive(Debug, Clone)]
+pub struct RestorePoint {
+    /// The backup. `None` without a cluster policy; `store` and `revision` are then the current ones.
+    pub backup: Option<BackupSummary>,
+    /// The cluster state in the backup.
+    pub store: Store,
+    /// The stack as it ran. Its payloads have their data.
+    pub revision: StackRevision,
+    /// The volumes that have a snapshot.
+    pub volumes: Vec<VolumePoint>,
+    /// The revision's images that the backup may have.
+    pub images: Vec<String>,
+    /// What is missing, or is from another time or cluster.
+    pub warnings: Vec<String>,
+}
+
+/// One volume of a [`RestorePoint`].
+#[derive(Debug, Clone)]
+pub struct VolumePoint {
+    /// The volume's record in the backup.
+    pub volume: Volume,
+    /// The parameters of its restore. Until [`RestorePoint::choose`], the snapshot may be empty.
+    pub job: BackupJob,
+    /// When the snapshot was taken.
+    pub created_at: Option<Timestamp>,
+}
+
+impl VolumePoint {
+    fn new(volume: &Volume, policy: BackupPolicy, instance: &str) -> Self {
+        let job = BackupJob {
+            accept_dump: policy.load.is_some(),
+            policy: Some(policy),
+            instance: instance.to_owned(),
+            ..BackupJob::default()
+        };
+        Self { volume: volume.clone(), job, created_at: None }
+    }
+}
+
+impl RestorePoint {
+    /// Returns the point of `stack` in `backup`, whose state is `archived`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state does not have the stack, or the repository of one of its volumes.
+    pub fn from_backup(
+        current: &Store,
+        archived: &Store,
+        backup: &BackupSummary,
+        stack: &str,
+    ) -> Result<Self, PointError> {
+        let missing = || PointError::NoBackup(format!("stack {stack}"));
+        let run = &archived.backup_run(&backup.id).ok_or_else(missing)?.run;
+        let record = archived.stack_by_name(stack).ok_or_else(missing)?;
+        let mut point = Self::new(archived, stack).ok_or_else(missing)?;
+        point.backup = Some(backup.clone());
+        if let Some(replaced) = contents::replaced_revision(archived, run, record) {
+            point.revision = stack_history::with_data(archived, replaced);
+            point.warnings.push(format!(
+                "the stack was deployed during the backup; using revision {}, which ran when its \
+                 first volume was backed up",
+                replaced.id.number
+            ));
+        }
+        let specs = point.revision.snapshot.services.iter().flat_map(|one| &one.spec);
+        let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
+        point.images = images.map(|(name, _)| name.to_owned()).collect();
+        for entry in run.volumes.iter().filter(|one| one.revisions.contains_key(stack)) {
+            point.add_volume(current, entry)?;
+        }
+        for (volume, _) in run::covered(archived, stack) {
+            if !volume.is_unwritten() && !point.volumes.iter().any(|one| one.volume.id == volume.id)
+            {
+                point.warnings.push(format!("the backup has no snapshot of {volume}"));
+            }
+        }
+        Ok(point)
+    }
+
+    /// Returns the current stack with those of its volumes that have their own repository.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no such volume.
+    pub fn from_volumes(store: &Store, stack: &str) -> Result<Self, PointError> {
+        let missing = || PointError::NoPolicy(stack.to_owned());
+        let mut point = Self::new(store, stack).ok_or_else(missing)?;
+        point.warnings.push(run::VOLUMES_ONLY.to_owned());
+        for (volume, policy) in run::covered(store, stack) {
+            point.volumes.push(VolumePoint::new(volume, policy, store.instance()));
+        }
+        if point.volumes.is_empty() { Err(missing()) } else { Ok(point) }
+    }
+
+    fn new(store: &Store, stack: &str) -> Option<Self> {
+        Some(Self {
+            backup: None,
+            store: store.clone(),
+            revision: stack_history::as_running(store, stack)?,
+            volumes: Vec::new(),
+            images: Vec::new(),
+            warnings: Vec::from_iter(run::uncovered(store, stack)),
+        })
+    }
+
+    fn add_volume(&mut self, current: &Store, entry: &BackupRunVolume) -> Result<(), PointError> {
+        let record = entry.volume_id.parse().ok().and_then(|id| self.store.volume(id));
+        let record =
+            record.filter(|one| entry.result.is_some() || one.backup.succeeded_at.is_some());
+        let Some(volume) = record.map(|one| &**one) else { return Ok(()) };
+        let mut policy = policy::for_restore(&self.store, &volume.name, Some(volume), None)?;
+        if let Some(own) = policy.repository.as_mut().filter(|one| !one.key_name.is_empty())
+            && let Some(state) = policy::cluster_repository(current)
+        {
+            // The repositories may have been copied to another location since the backup.
+            let base = state.location.strip_suffix(&state.key_name).unwrap_or_default();
+            own.location = format!("{base}{}", own.key_name);
+        }
+        // A load command may have been added or corrected since, when a restore needed it.
+        let declared = policy::declared(current, &volume.source).map(|(_, declared)| declared);
+        if let Some(now) = declared.filter(|now| now.load.is_some() && now.dump == policy.dump) {
+            policy.load.clone_from(&now.load);
+        }
+        let is_retained = run::follows_cluster_retention(&self.store, &policy);
+        let mut point = VolumePoint::new(volume, policy, self.store.instance());
+        if let Some(result) = entry.result.as_ref().filter(|_| is_retained) {
+            (point.job.snapshot, point.created_at) = (result.snapshot_id.clone(), entry.started_at);
+            self.warnings.extend((!result.inconsistency.is_empty()).then(|| inconsistent(volume)));
+        }
+        self.volumes.push(point);
+        Ok(())
+    }
+
+    /// Chooses among `snapshots` for the volume at `index`, whose snapshot the backup does not
+    /// guarantee. `at` and `id` are the user's selection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no snapshot fits, or if those that fit belong to several histories.
+    pub fn choose(
+        &mut self,
+        index: usize,
+        mut snapshots: Vec<VolumeSnapshot>,
+        at: Option<Timestamp>,
+        id: &str,
+    ) -> Result<(), PointError> {
+        let Some(point) = self.volumes.get_mut(index) else { return Ok(()) };
+        let run_id = self.backup.as_ref().map_or(id, |backup| backup.id.as_str());
+        let is_of_run = |one: &VolumeSnapshot| !run_id.is_empty() && one.run_id.starts_with(run_id);
+        let is_exact = snapshots.iter().any(is_of_run) || self.backup.is_none() && !id.is_empty();
+        let selected = self.backup.as_ref().filter(|_| !id.is_empty());
+        let limit = at.or(selected.and_then(|backup| backup.created_at));
+        snapshots.retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
+        let volume = &point.volume;
+        if snapshots.is_empty() {
+            return Err(PointError::NoSnapshot(volume.name.clone()));
+        }
+        let chosen = snapshot::select(&snapshots, "", &point.job.instance)
+            .map_err(|error| PointError::Snapshot(volume.name.clone(), error))?;
+        if !is_exact {
+            let time = describe_time(chosen.created_at);
+            self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
+        }
+        self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume)));
+        (point.job.snapshot, point.created_at) = (chosen.id.clone(), chosen.created_at);
+        Ok(())
+    }
+}
+
+fn inconsistent(volume: &Volume) -> String {
+    format!("the snapshot of {volume} was taken while it was in use, and may be inconsistent")
+}

@@ -1,0 +1,281 @@
+//! Backups of the whole cluster or of one stack (docs/internals/decisions/0090).
+//!
+//! A run backs up its volumes, and the leader then saves the store and the images in one snapshot.
+//! That store contains the run, which names the volumes' snapshots. All progress is in the store, so
+//! a new leader continues a run. Runs that came with a restored store never continue.
+
+pub mod contents;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
+use shoal_proto::{BackupId, Feature};
+
+pub(super) use volumes::{awaited, covered, uncovered};
+
+use super::policy;
+use crate::clock_random::{Context, earliest};
+use crate::lookup::{self, LookupError};
+use crate::store::{BackupRun, Changes, Meta, Object, PausedError, Store, cluster_protocol};
+use crate::text::{MAX_TEXT_LEN, truncate};
+
+/// Number of earlier runs to keep per stack, so that their clients can read the results.
+const MAX_ENDED_RUNS: usize = 2;
+/// Interval between checks of whether a postponed volume can be backed up.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Warning for a backup or restore in a cluster without a policy.
+pub(super) const VOLUMES_ONLY: &str = "the cluster has no backup policy, so this covers only \
+    volumes with their own repository, and no revisions or images; see \"ctl backup policy set\"";
+
+/// The reason why a run cannot start or cannot save the state.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)] // the messages describe the variants
+pub enum RunError {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error(transparent)]
+    Paused(#[from] PausedError),
+    #[error("backups of stacks and clusters need a newer version on all managers; upgrade them")]
+    OldManagers,
+    #[error("the cluster has no backup policy; set one with \"ctl backup policy set\"")]
+    NoPolicy,
+    #[error("stack {0} was removed")]
+    StackRemoved(String),
+    /// The leader's node reported an error.
+    #[error("{0}")]
+    Save(String),
+}
+
+/// Requests a backup of `stack`, or of the cluster if it is empty. Returns the run's ID.
+///
+/// # Errors
+///
+/// Fails if backups are paused, the stack does not exist, or no policy covers any part of it.
+pub fn start(
+    store: &Store,
+    stack: &str,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Result<String, RunError> {
+    store.check_not_paused()?;
+    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+        return Err(RunError::OldManagers);
+    }
+    let stack = if stack.is_empty() { "" } else { lookup::stack(store, stack)?.spec.name.as_str() };
+    if policy::cluster_policy(store).is_none() && covered(store, stack).is_empty() {
+        return Err(RunError::NoPolicy);
+    }
+    // A run that has begun may lack the latest writes, so only a queued run can be shared.
+    let queued = runs_of(store, stack).find(|run| run.phase() == Phase::Queued && !run.scheduled);
+    Ok(queued.map_or_else(|| create(store, stack, false, context, changes), |run| run.id.clone()))
+}
+
+fn create(
+    store: &Store,
+    stack: &str,
+    scheduled: bool,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> String {
+    let id = BackupId::from_random(context.bits());
+    let run = v1::BackupRun {
+        id: id.to_string(),
+        stack: stack.to_owned(),
+        phase: Phase::Queued.into(),
+        scheduled,
+        instance: store.instance().to_owned(),
+        started_at: Some(context.stamp()),
+        ..v1::BackupRun::default()
+    };
+    changes.create(context, BackupRun { id, meta: Meta::default(), run });
+    id.to_string()
+}
+
+/// Returns this cluster instance's runs of a stack or of the cluster, newest first.
+fn runs_of<'a>(store: &'a Store, stack: &'a str) -> impl Iterator<Item = &'a v1::BackupRun> {
+    let runs = store.backup_runs().rev().map(|one| &one.run);
+    runs.filter(move |run| run.instance == store.instance() && run.stack == stack)
+}
+
+/// Returns the runs that are in progress or queued, oldest first.
+pub fn unfinished(store: &Store) -> impl Iterator<Item = &Arc<BackupRun>> {
+    store.backup_runs().filter(|one| !one.has_ended() && one.run.instance == store.instance())
+}
+
+/// Returns the oldest run that has not ended.
+#[must_use]
+pub fn running(store: &Store) -> Option<&v1::BackupRun> {
+    unfinished(store).next().map(|one| &one.run)
+}
+
+/// Summarizes the backups of the whole cluster.
+#[must_use]
+pub fn status(store: &Store) -> BackupStatus {
+    let ended = runs_of(store, "").find(|run| run.ended_at.is_some());
+    let succeeded = runs_of(store, "").find(|run| run.phase() == Phase::Succeeded);
+    let result = succeeded.and_then(|run| run.saved.as_ref()?.result.clone());
+    BackupStatus {
+        succeeded_at: succeeded.filter(|run| run.saved.is_some()).and_then(|run| run.started_at),
+        snapshot_id: result.as_ref().map(|one| one.snapshot_id.clone()).unwrap_or_default(),
+        attempted_at: ended.and_then(|run| run.ended_at),
+        error: ended.map(|run| run.error.clone()).unwrap_or_default(),
+        warning: result.as_ref().map(|one| one.warnings.join("; ")).unwrap_or_default(),
+        scheduled_at: runs_of(store, "").next().and_then(|run| run.started_at),
+        result,
+        ..BackupStatus::default()
+    }
+}
+
+/// Puts a volume's backup in the retention group of its run, if any. Unless the volume has its own
+/// retention rules, it keeps the snapshots that the group's remaining backups name.
+pub(crate) fn stamp(store: &Store, job: &mut BackupJob) {
+    let Some(record) = store.backup_run(&job.run_id) else { return };
+    job.retention_group = v1::BackupSummary::retention_group(&record.run.stack);
+    if job.policy.as_ref().is_some_and(|own| follows_cluster_retention(store, own))
+        && let Some(saved) = runs_of(store, &record.run.stack).find_map(|run| run.saved.as_ref())
+    {
+        job.keep_runs.clone_from(&saved.retained);
+    }
+}
+
+pub(super) fn follows_cluster_retention(store: &Store, own: &v1::BackupPolicy) -> bool {
+    policy::cluster_policy(store).is_some_and(|cluster| cluster.keep == own.keep)
+}
+
+/// Advances one run, or starts the scheduled run. Must be called again after the changes have been
+/// committed, and at the returned time.
+pub fn reconcile(
+    store: &Store,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> Option<SystemTime> {
+    // A volume has the result of only one operation, so read all results before starting more.
+    for record in unfinished(store).filter(|one| one.run.phase() == Phase::Volumes) {
+        let mut run = record.run.clone();
+        volumes::collect(store, &mut run);
+        update(store, record, run, context, changes);
+    }
+    let mut active = BTreeSet::new();
+    for record in unfinished(store) {
+        if changes.is_empty() && active.insert(record.run.stack.as_str()) {
+            let run = advance(store, record.run.clone(), context, changes);
+            update(store, record, run, context, changes);
+        }
+    }
+    if !changes.is_empty() {
+        return None;
+    }
+    let due = next_due(store, context.now).filter(|_| !active.contains(""));
+    if due.is_some_and(|due| due <= context.now) {
+        create(store, "", true, context, changes);
+        return None;
+    }
+    earliest(due, (!active.is_empty()).then(|| context.now + RETRY_INTERVAL))
+}
+
+/// Returns when the cluster's schedule is due. Missed times result in one run.
+fn next_due(store: &Store, now: SystemTime) -> Option<SystemTime> {
+    let schedule = policy::schedule(policy::cluster_policy(store)?).ok()??;
+    let configured = store.cluster()?.state.backup.as_ref()?.updated_at;
+    let runs = store.backup_runs().filter(|one| one.run.stack.is_empty());
+    let times = runs.filter_map(|one| one.run.started_at).chain(configured);
+    // The clock may have been set back.
+    let last = times.map(|at| system_time(&at)).filter(|at| *at <= now).max();
+    last.map_or(Some(now), |last| schedule.after(last))
+}
+
+fn advance(
+    store: &Store,
+    mut run: v1::BackupRun,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> v1::BackupRun {
+    match run.phase() {
+        Phase::Queued => {
+            run.volumes = volumes::plan(store, &run);
+            run.warnings.extend(uncovered(store, &run.stack));
+            run.set_phase(Phase::Volumes);
+        }
+        Phase::Volumes if run.volumes.iter().any(v1::BackupRunVolume::is_pending) => {
+            volumes::start_next(store, &mut run, context, changes);
+        }
+        Phase::Volumes if policy::cluster_policy(store).is_some() => run.set_phase(Phase::State),
+        Phase::Volumes => {
+            run.warnings.push(VOLUMES_ONLY.to_owned());
+            end(&mut run, None, context);
+        }
+        Phase::Unspecified | Phase::State | Phase::Succeeded | Phase::Failed => {}
+    }
+    run
+}
+
+/// Ends a run with the result of saving the state and the images.
+pub fn finish(
+    store: &Store,
+    id: &str,
+    saved: &Result<SavedState, RunError>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let Some(record) = store.backup_run(id).filter(|one| !one.has_ended()) else { return };
+    let mut run = v1::BackupRun { saved: saved.as_ref().ok().cloned(), ..record.run.clone() };
+    end(&mut run, saved.as_ref().err(), context);
+    update(store, record, run, context, changes);
+}
+
+fn end(run: &mut v1::BackupRun, error: Option<&RunError>, context: &Context<'_>) {
+    let mut problems = Vec::from_iter(error.map(|why| format!("cannot save the state: {why}")));
+    // Viewers can read the summary in an alert, and a volume's error may quote a command's output.
+    let failed = run.volumes.iter().filter(|one| !one.error.is_empty());
+    let failed: Vec<&str> = failed.map(|one| one.name.as_str()).collect();
+    if !failed.is_empty() {
+        problems.push(format!("cannot back up {}", failed.join(", ")));
+    }
+    let images = run.saved.iter().flat_map(|saved| &saved.missing_images);
+    problems.extend(images.map(|(name, why)| format!("cannot save image {name}: {why}")));
+    run.set_phase(if problems.is_empty() { Phase::Succeeded } else { Phase::Failed });
+    run.error = truncate(&problems.join("; "), MAX_TEXT_LEN);
+    run.ended_at = Some(context.stamp());
+}
+
+/// Writes `run` if it has changed, and deletes old runs if it has ended.
+fn update(
+    store: &Store,
+    record: &BackupRun,
+    run: v1::BackupRun,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    if run.ended_at.is_some() {
+        prune(store, changes);
+    }
+    if run != record.run {
+        changes.update(context, BackupRun { run, ..record.clone() });
+    }
+}
+
+/// Keeps, per stack, the latest runs, the last that saved the state and the last that succeeded.
+fn prune(store: &Store, changes: &mut Changes) {
+    let (mut counts, mut outcomes) = (BTreeMap::new(), BTreeSet::new());
+    for record in store.backup_runs().rev() {
+        let run = &record.run;
+        let is_own = run.instance == store.instance();
+        if is_own && !record.has_ended() {
+            continue;
+        }
+        let count = counts.entry(&run.stack).or_insert(0);
+        *count += 1;
+        let is_latest_outcome = outcomes.insert((&run.stack, run.phase, run.saved.is_some()));
+        let exists = run.stack.is_empty() || store.stack_by_name(&run.stack).is_some();
+        if !(is_own && exists && (is_latest_outcome || *count <= MAX_ENDED_RUNS)) {
+            changes.delete(&Object::BackupRun(Arc::clone(record)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

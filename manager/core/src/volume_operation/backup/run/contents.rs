@@ -1,0 +1,147 @@
+//! Determines what the snapshot at the end of a run contains, besides the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_proto::NodeId;
+use shoal_proto::spec::image_name::{CLUSTER, split_registry};
+use shoal_proto::spec::platform::Platform;
+use shoal_proto::v1::{
+    BackupRun, BackupSummary, ClusterRepositoryRequest, ImageOrigin, ImageToSave, MountType,
+    PayloadKind, PullPolicy, ReplicateImageRequest, SaveStateJob, ServiceSpec, TaskSpec,
+};
+
+use super::RunError;
+use crate::store::{Stack, StackRevision, Store};
+use crate::volume_operation::backup::policy;
+
+/// The contents of a run's snapshot.
+#[derive(Debug)]
+pub struct Contents {
+    /// The request for the leader's node.
+    pub job: SaveStateJob,
+    /// Images of unknown origin, each with a node that has used it and knows its origin.
+    pub unresolved: Vec<(ImageToSave, Option<NodeId>)>,
+}
+
+/// Returns the location and the secrets of the cluster state's repository, also after the policy
+/// was removed.
+#[must_use]
+pub fn repository(store: &Store) -> Option<ClusterRepositoryRequest> {
+    let repository = policy::cluster_repository(store)?;
+    let secrets = Some(policy::secrets(store, &repository));
+    Some(ClusterRepositoryRequest { location: repository.location, secrets, ..Default::default() })
+}
+
+/// Describes the snapshot that ends `run`.
+///
+/// # Errors
+///
+/// Fails if the policy or the run's stack has been removed.
+pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
+    let keep = policy::cluster_policy(store).ok_or(RunError::NoPolicy)?.keep.clone();
+    let is_cluster = run.stack.is_empty();
+    let mut stacks: Vec<&Stack> = store.stacks().map(|stack| &**stack).collect();
+    stacks.retain(|stack| !stack.removing && (is_cluster || stack.spec.name == run.stack));
+    if stacks.is_empty() && !is_cluster {
+        return Err(RunError::StackRemoved(run.stack.clone()));
+    }
+    let manifests = store.payloads().filter(|one| is_cluster && one.kind() == PayloadKind::Manifest);
+    let (known, unresolved): (Vec<_>, Vec<_>) =
+        images(store, run, &stacks).into_iter().partition(|(image, _)| {
+            image.source.as_ref().is_some_and(|source| !source.reference.is_empty())
+        });
+    let job = SaveStateJob {
+        repository: repository(store),
+        backup: Some(summary(run, &stacks)),
+        keep,
+        images: known.into_iter().map(|(image, _)| image).collect(),
+        manifests: manifests.map(|one| (one.spec.name.clone(), one.data.to_vec())).collect(),
+    };
+    Ok(Contents { job, unresolved })
+}
+
+fn summary(run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
+    let failed = || run.volumes.iter().filter(|one| !one.error.is_empty());
+    let results = || run.volumes.iter().flat_map(|one| &one.result);
+    let names = || stacks.iter().map(|stack| stack.spec.name.clone());
+    let is_incomplete = |name: &String| failed().any(|one| one.revisions.contains_key(name));
+    BackupSummary {
+        id: run.id.clone(),
+        stack: run.stack.clone(),
+        instance: run.instance.clone(),
+        stacks: names().collect(),
+        incomplete_stacks: names().filter(is_incomplete).collect(),
+        incomplete: failed().next().is_some(),
+        size_bytes: results().map(|one| one.size_bytes).fold(0, u64::saturating_add),
+        volumes: results().count().try_into().unwrap_or(u32::MAX),
+        ..BackupSummary::default()
+    }
+}
+
+/// Returns the revision that wrote the backed-up data, if a deploy replaced it during the run.
+pub(crate) fn replaced_revision<'a>(
+    store: &'a Store,
+    run: &BackupRun,
+    stack: &Stack,
+) -> Option<&'a StackRevision> {
+    let saved = run.volumes.iter().filter(|one| one.result.is_some());
+    let number = *saved.filter_map(|one| one.revisions.get(&stack.spec.name)).min()?;
+    let mut revisions = store.stack_revisions(stack.id).map(|one| &**one);
+    revisions.find(|one| one.id.number == number && number != stack.revision)
+}
+
+/// Returns the images of a service that may be in no external registry. The origin is `None` if
+/// the spec does not record it.
+pub(crate) fn images_of(task: &TaskSpec) -> Vec<(&str, Option<ImageOrigin>)> {
+    let Some(container) = &task.container else { return Vec::new() };
+    let mounts = container.mounts.iter().filter(|mount| mount.r#type() == MountType::Image);
+    let mut images: Vec<_> = mounts.map(|mount| (mount.source.as_str(), None)).collect();
+    let (name, origin) = (container.image.as_str(), task.image_origin());
+    let is_pinned = name.contains('@');
+    if is_pinned && (origin != ImageOrigin::Registry || split_registry(name).0 == CLUSTER) {
+        images.push((name, Some(origin)));
+    } else if !is_pinned || task.pull() == PullPolicy::Never {
+        images.push((name, None));
+    }
+    images
+}
+
+/// Lists the images of a run. Those of unknown origin have no reference yet.
+fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave, Option<NodeId>)> {
+    let mut specs: Vec<(Option<&String>, &ServiceSpec)> = Vec::new();
+    for stack in stacks {
+        let current = store.stack_services(stack.id).filter(|one| !one.removing);
+        let replaced = replaced_revision(store, run, stack).into_iter();
+        let replaced = replaced.flat_map(|one| &one.snapshot.services).flat_map(|one| &one.spec);
+        let all = current.map(|one| &*one.spec).chain(replaced);
+        specs.extend(all.map(|spec| (Some(&stack.spec.name), spec)));
+    }
+    let others = store.services().filter(|one| one.stack.is_none() && !one.removing);
+    specs.extend(others.filter(|_| run.stack.is_empty()).map(|one| (None, &*one.spec)));
+
+    let platforms = store.nodes().filter_map(|node| node.description.platform.as_ref());
+    let platforms: BTreeSet<Platform> = platforms.map(Platform::from).collect();
+    let mut images: BTreeMap<&str, (ImageToSave, Option<NodeId>)> = BTreeMap::new();
+    for (stack, spec) in specs {
+        let Some(task) = &spec.task else { continue };
+        for (name, origin) in images_of(task) {
+            let (image, node) = images.entry(name).or_default();
+            name.clone_into(&mut image.name);
+            image.stacks.extend(stack.cloned());
+            let source: &mut ReplicateImageRequest = image.source.get_or_insert_default();
+            source.platforms.extend(task.image_platforms(&platforms).into_iter().map(Into::into));
+            match origin {
+                Some(origin) => (source.reference, source.origin) = (name.into(), origin.into()),
+                None => *node = node.or_else(|| latest_node(store, &spec.name)),
+            }
+        }
+    }
+    images.into_values().collect()
+}
+
+/// Returns the node of a service's running task, or else of its latest task.
+fn latest_node(store: &Store, service: &str) -> Option<NodeId> {
+    let tasks = store.service_tasks(store.service_by_name(service)?.id);
+    let placed = tasks.filter(|task| task.node.is_some());
+    placed.max_by_key(|task| (task.is_live(), task.meta.created_version))?.node
+}

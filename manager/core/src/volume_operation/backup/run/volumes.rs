@@ -1,0 +1,206 @@
+//! Selects the volumes of a run, starts their backups and collects the results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::{
+    BackupPolicy, BackupRun, BackupRunVolume, VolumeOperation, VolumeOperationKind as Kind,
+};
+use shoal_proto::{NodeId, VolumeId};
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Stack, Store, Volume};
+use crate::text::{MAX_TEXT_LEN, truncate};
+use crate::volume_operation::backup::{begin, policy, schedule};
+
+/// Number of backups on a node at which a run starts no further backup there.
+const MAX_BACKUPS_PER_NODE: usize = 2;
+/// How long a run waits for a move, a restore or a restart before it tries the volume anyway.
+const POSTPONE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Returns the stacks whose backups include the volume. A stack that only borrows the volume of
+/// another stack must not restore it.
+fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
+    let services = volume.services().filter_map(|name| store.service_by_name(name));
+    let mut stacks: Vec<&Stack> =
+        services.filter_map(|service| Some(&**store.stack(service.stack?)?)).collect();
+    stacks.extend(policy::declared(store, &volume.source).map(|(stack, _)| stack));
+    let creates = |stack: &Stack| {
+        stack.spec.volumes.iter().any(|one| one.name == volume.source && !one.external)
+    };
+    let has_creator = stacks.iter().any(|stack| creates(stack));
+    stacks.retain(|stack| creates(stack) || !has_creator && stack.spec.clone_origin.is_none());
+    stacks
+}
+
+fn is_in_scope(store: &Store, volume: &Volume, stack: &str) -> bool {
+    stack.is_empty() || owners(store, volume).iter().any(|one| one.spec.name == stack)
+}
+
+/// Returns the volumes of `stack` that a policy covers, or those of the cluster if it is empty.
+pub(crate) fn covered<'a>(store: &'a Store, stack: &str) -> Vec<(&'a Arc<Volume>, BackupPolicy)> {
+    let mut volumes = policy::covered(store);
+    volumes.retain(|(volume, _)| is_in_scope(store, volume, stack));
+    volumes
+}
+
+/// Returns a warning that names the volumes of `stack`, or of the cluster, that no policy covers.
+pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
+    let covered: BTreeSet<VolumeId> = covered(store, stack).iter().map(|(one, _)| one.id).collect();
+    let others = store.volumes().filter(|volume| {
+        !covered.contains(&volume.id)
+            && !volume.is_unwritten()
+            && volume.services().next().is_some()
+            && is_in_scope(store, volume, stack)
+    });
+    let names = Vec::from_iter(BTreeSet::from_iter(others.map(|volume| volume.name.as_str())));
+    let warning = format!("the backup does not cover {}", names.join(", "));
+    (!names.is_empty()).then(|| truncate(&warning, MAX_TEXT_LEN))
+}
+
+/// Returns the volumes for which a run is waiting.
+pub(crate) fn awaited(store: &Store) -> BTreeSet<VolumeId> {
+    let entries = super::unfinished(store).flat_map(|one| &one.run.volumes);
+    entries.filter(|one| one.is_pending()).filter_map(|one| one.volume_id.parse().ok()).collect()
+}
+
+fn entry(store: &Store, volume: &Volume) -> BackupRunVolume {
+    let stacks = owners(store, volume).into_iter();
+    BackupRunVolume {
+        volume_id: volume.id.to_string(),
+        name: volume.name.clone(),
+        node: volume.node_name.clone(),
+        revisions: stacks.map(|stack| (stack.spec.name.clone(), stack.revision)).collect(),
+        ..BackupRunVolume::default()
+    }
+}
+
+fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volume>> {
+    store.volume(entry.volume_id.parse().ok()?)
+}
+
+/// Lists the volumes of a run in the order of their backups.
+pub(super) fn plan(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
+    let mut volumes = covered(store, &run.stack);
+    volumes.retain(|(volume, _)| !volume.is_unwritten());
+    // A dump needs a database that has not just been stopped. A stop also covers the volumes of the
+    // same services that need only a pause.
+    volumes.sort_by_key(|(one, policy)| (policy.dump.is_none(), !policy.stop, one.name.clone()));
+    let entries = volumes.iter().map(|(volume, policy)| {
+        let is_separate = policy.schedule.is_empty() || schedule::has_own_schedule(store, volume);
+        BackupRunVolume { skipped: run.scheduled && is_separate, ..entry(store, volume) }
+    });
+    entries.collect()
+}
+
+/// Copies the results of the operations that have ended into `run`.
+pub(super) fn collect(store: &Store, run: &mut BackupRun) {
+    let has_data = |one: &BackupRunVolume| record(store, one).is_some_and(|it| !it.is_unwritten());
+    run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
+    for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
+        let latest = record(store, entry).and_then(|volume| volume.operation.as_ref());
+        match latest.filter(|operation| operation.id == entry.operation_id) {
+            // If another operation has replaced the result, the backup is repeated.
+            None => entry.operation_id.clear(),
+            Some(operation) if operation.is_running() => {}
+            Some(operation) => match operation.result(&entry.name) {
+                None if operation.error.is_empty() => entry.error = "no snapshot".to_owned(),
+                None => entry.error.clone_from(&operation.error),
+                result => entry.result = result,
+            },
+        }
+    }
+}
+
+/// Starts at most one backup on each node, so that no volume is changed twice.
+pub(super) fn start_next(
+    store: &Store,
+    run: &mut BackupRun,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    let (mut full, now) = (full_nodes(store), context.now);
+    let may_wait =
+        run.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < POSTPONE_TIMEOUT);
+    let mut started = BTreeMap::new();
+    let waiting = run.volumes.iter_mut().filter(|one| one.is_pending() && one.operation_id.is_empty());
+    for entry in waiting {
+        let Some(volume) = record(store, entry) else { continue };
+        if volume.node.is_some_and(|node| full.contains(&node))
+            || related_operations(store, volume).any(|one| may_wait || is_backup(one))
+        {
+            continue;
+        }
+        let begun = match policy::effective(store, volume, None).map(|one| feasible(store, one)) {
+            Ok(policy) if may_wait && run.scheduled && is_starting(store, volume, &policy, now) => {
+                continue;
+            }
+            Ok(policy) => begin(store, (**volume).clone(), policy, &run.id, context, changes),
+            Err(error) => Err(error.into()),
+        };
+        match begun {
+            Ok(group) => {
+                full.extend(volume.node);
+                started.extend(group.volumes.iter().map(|id| (*id, group.id.clone())));
+            }
+            Err(error) => {
+                entry.error = error.to_string();
+                full.extend(volume.node);
+                schedule::record_failure((**volume).clone(), &error, context, changes);
+            }
+        }
+    }
+    for old in &mut run.volumes {
+        if let Some(volume) = record(store, old)
+            && let Some(operation_id) = started.remove(&volume.id)
+        {
+            let started_at = Some(context.stamp());
+            *old = BackupRunVolume { operation_id, started_at, ..entry(store, volume) };
+        }
+    }
+}
+
+fn is_backup(operation: &VolumeOperation) -> bool {
+    matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
+}
+
+fn full_nodes(store: &Store) -> BTreeSet<NodeId> {
+    let mut backups: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
+    for volume in store.busy_volumes() {
+        let backup = volume.running_operation().filter(|one| is_backup(one));
+        if let Some((node, operation)) = volume.node.zip(backup) {
+            backups.entry(node).or_default().insert(&operation.id);
+        }
+    }
+    backups.retain(|_, running| running.len() >= MAX_BACKUPS_PER_NODE);
+    backups.into_keys().collect()
+}
+
+/// Returns the running operations on the volume, and on its services' other volumes on its node.
+fn related_operations<'a>(
+    store: &'a Store,
+    volume: &'a Volume,
+) -> impl Iterator<Item = &'a VolumeOperation> {
+    let related = store.busy_volumes().filter(move |other| {
+        let is_shared = |name: &str| volume.services().any(|own| own == name);
+        other.id == volume.id || other.node == volume.node && other.services().any(is_shared)
+    });
+    related.filter_map(|other| other.running_operation())
+}
+
+/// Replaces the dump of a database that is not meant to run with a backup of its files.
+fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
+    let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
+    match service.filter(|one| one.is_stopped() || crate::revision::replicas(&one.spec) == Some(0)) {
+        Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
+        None => policy,
+    }
+}
+
+/// Returns whether the volume's node or database is about to become ready.
+fn is_starting(store: &Store, volume: &Volume, policy: &BackupPolicy, now: SystemTime) -> bool {
+    volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_restarting())
+        || schedule::awaits_start(store, policy, now)
+}
