@@ -56,8 +56,19 @@ pub enum BackupError {
 /// Serializes the store as a backup file.
 #[must_use]
 pub fn encode(store: &Store) -> Vec<u8> {
+    encode_with(store, store.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state)))
+}
+
+/// Returns the key of the backup file in the repository that has this password. restic reads and
+/// writes that file on the manager's disk, where the state must not be in plain text.
+#[must_use]
+pub fn repository_key(password: &[u8]) -> UnlockKey {
+    UnlockKey::from_bytes(Sha256::new().chain_update(AAD).chain_update(password).finalize().into())
+}
+
+/// Serializes the store as a backup file that is encrypted with `key`, if any.
+pub(crate) fn encode_with(store: &Store, key: Option<UnlockKey>) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
-    let key = store.cluster().and_then(|cluster| UnlockKey::from_state(&cluster.state));
     let (kind, body) = match key {
         None => (PLAINTEXT, plain),
         Some(key) => (SEALED, key.cipher().seal(AAD, &plain)),

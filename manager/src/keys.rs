@@ -61,6 +61,10 @@ impl UnlockKey {
         Some(Self(DataKey::from_bytes(bytes)))
     }
 
+    pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(DataKey::from_bytes(bytes))
+    }
+
     pub(crate) fn bytes(&self) -> &[u8; 32] {
         self.0.bytes()
     }

@@ -9,7 +9,9 @@ use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::raft_membership;
-use shoal_core::store::{Change, Notifier};
+use shoal_core::store::{Change, Notifier, Store};
+use shoal_core::volume_operation::backup::run::RunError;
+use shoal_proto::v1::{BackupRun, SavedState};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -156,6 +158,10 @@ impl Environment for ManagerEnvironment {
 
     fn liveness(&self) -> &Mutex<Liveness> {
         self.dispatcher.heartbeats()
+    }
+
+    async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError> {
+        crate::state_backups::save(&self.credentials, store, run).await
     }
 
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {

@@ -27,6 +27,7 @@ mod peers;
 pub mod raft;
 mod random;
 mod request_stack;
+mod state_backups;
 mod throttle;
 mod transaction;
 mod transport;

@@ -4,6 +4,7 @@
 //! commits the changes and retries. A loop reaches clocks, randomness, Raft and the network only
 //! through the [`Environment`], so that the simulation runs the same list deterministically.
 
+mod backup_runs;
 mod control;
 mod driver;
 mod jobs;
@@ -25,6 +26,8 @@ use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
+use shoal_core::volume_operation::backup::run::RunError;
+use shoal_proto::v1::{BackupRun, SavedState};
 use shoal_core::volume_operation::backup::check;
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
@@ -49,6 +52,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("control", Box::new(control::ControlLoop::new())),
         always("restores", Box::<restores::RestoreLoop>::default()),
         always("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
+        run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),
@@ -94,6 +98,8 @@ pub trait Environment: Send + Sync {
     fn liveness(&self) -> &Mutex<Liveness>;
     /// Checks the backup repository with this name.
     async fn check_backups(&self, name: &str) -> check::Outcome;
+    /// Writes `store` and the images of `run` to the backup repository.
+    async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError>;
     /// Sends `batch` to a notifier as one message.
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError>;
     /// Obtains and verifies a certificate for the HTTP ingress.

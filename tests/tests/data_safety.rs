@@ -1,5 +1,6 @@
 //! A task never starts on empty, stale or another slot's data unless the operator asked for it.
 
+pub(crate) mod backup_runs;
 pub(crate) mod backups;
 mod bind_mounts;
 mod capture;

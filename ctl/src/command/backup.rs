@@ -3,6 +3,8 @@
 mod check;
 mod forget;
 pub(super) mod policy;
+mod list;
+pub(super) mod run;
 mod secrets;
 
 use std::process::ExitCode;
@@ -18,6 +20,11 @@ pub(crate) enum BackupCommand {
     /// Manage the policy that backs up the cluster state, local images and volumes
     #[command(subcommand)]
     Policy(policy::Command),
+    /// Back up the cluster state, local images and all covered volumes now
+    Run(run::Run),
+    /// List the backups of the cluster and of its stacks
+    #[command(visible_alias = "list")]
+    Ls(list::List),
     /// Print the recovery key, or the restic password of a volume
     Key(secrets::Key),
     /// Check backup repositories for damage
@@ -31,6 +38,8 @@ pub(super) async fn run(client: &Client, command: BackupCommand) -> anyhow::Resu
         BackupCommand::Policy(command) => policy::run(client, command).await,
         BackupCommand::Check(args) => check::run(client.clone(), args).await,
         BackupCommand::Forget(args) => forget::run(client.clone(), args).await,
+        BackupCommand::Run(args) => args.run(client, String::new()).await,
+        BackupCommand::Ls(args) => args.run(client).await,
         BackupCommand::Key(args) => secrets::print_key(client, args).await,
     }
 }

@@ -57,6 +57,14 @@ pub(crate) enum Command {
     Rollback(history::Rollback),
     /// Return a stack's revision, images and data to a backup
     Restore(restore::Restore),
+    /// Back up a stack's revision, images and volumes, and print the backup's ID
+    Backup {
+        /// Stack name
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        stack: String,
+        #[command(flatten)]
+        args: super::backup::run::Run,
+    },
     /// Stop one or more stacks, dependents first, keeping their replica counts, data and logs
     Stop(service::run_state::Stacks),
     /// Start one or more stopped stacks in dependency order
@@ -155,6 +163,7 @@ pub(super) async fn run(
         Command::History(args) => args.run(client).await,
         Command::Restore(args) => args.run(client).await,
         Command::Rollback(args) => args.run(client).await,
+        Command::Backup { stack, args } => args.run(client, stack).await,
         Command::Stop(args) => args.set(client, RunState::Stopped).await,
         Command::Start(args) => args.set(client, RunState::Started).await,
         Command::Restart(args) => args.set(client, RunState::Restarting).await,

@@ -40,6 +40,7 @@ services! {
     alerts_server::AlertsServer,
     audit_server::AuditServer,
     backup_policies_server::BackupPoliciesServer,
+    backup_runs_server::BackupRunsServer,
     configs_server::ConfigsServer,
     control_server::ControlServer,
     ingress_server::IngressServer,

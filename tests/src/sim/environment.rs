@@ -13,13 +13,14 @@ use parking_lot::{Mutex, MutexGuard};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
-use shoal_core::store::{Change, Notifier, Origin};
+use shoal_core::store::{Change, Notifier, Origin, Store};
+use shoal_core::volume_operation::backup::run::RunError;
 use shoal_core::volume_operation::backup::check;
 use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
-use shoal_proto::v1::KeyPairPem;
+use shoal_proto::v1::{BackupRun, SavedState, KeyPairPem};
 use tokio::sync::oneshot;
 
 use super::{FAULT_DURATION, HostId, Rng, Time, World};
@@ -173,6 +174,11 @@ impl Environment for SimEnvironment {
             true => check::Outcome::Checked(String::new()),
             false => check::Outcome::Failed("the repository is down".to_owned()),
         }
+    }
+
+    async fn save_state(&self, _: &Store, _: &BackupRun) -> Result<SavedState, RunError> {
+        let saved = self.call_server().await.then(SavedState::default);
+        saved.ok_or_else(|| RunError::Save("the repository is down".to_owned()))
     }
 
     async fn notify(&self, _: &Notifier, _: &Batch) -> Result<(), NotifyError> {

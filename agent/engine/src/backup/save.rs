@@ -76,6 +76,12 @@ impl<'a> Backup<'a> {
         }
     }
 
+    /// Prepares the repository, and returns the snapshots that it had before this backup.
+    pub(super) async fn snapshots(&self) -> Result<Vec<VolumeSnapshot>, BackupError> {
+        self.prepare().await?;
+        Ok(self.listed.get().cloned().unwrap_or_default())
+    }
+
     async fn list(&self) -> Result<(), BackupError> {
         self.listed.get_or_try_init(|| snapshots::list(&self.restic)).await.map(drop)
     }

@@ -76,7 +76,7 @@ impl StateRepository {
         })
     }
 
-    /// Returns the unencrypted backup file in a snapshot.
+    /// Returns the backup file in a snapshot, which the manager has encrypted.
     ///
     /// # Errors
     ///

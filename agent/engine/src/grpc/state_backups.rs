@@ -33,12 +33,12 @@ impl StateBackups for VolumesApi {
     async fn read_backups(
         &self,
         request: Request<ClusterRepositoryRequest>,
-    ) -> Reply<v1::ListBackupsResponse> {
+    ) -> Reply<v1::ReadBackupsResponse> {
         let backups = match self.repository(request.get_ref()).list().await {
             Err(error @ StateError::Missing(_)) => return Err(Status::not_found(error.to_string())),
             listed => listed?,
         };
-        Ok(Response::new(v1::ListBackupsResponse { backups, running: Vec::new() }))
+        Ok(Response::new(v1::ReadBackupsResponse { backups }))
     }
 
     async fn save_state(&self, request: Request<Streaming<StateChunk>>) -> Reply<v1::SavedState> {

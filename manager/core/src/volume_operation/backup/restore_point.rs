@@ -117,7 +117,7 @@ impl RestorePoint {
             point.add_volume(current, entry)?;
         }
         for (volume, _) in run::covered(archived, stack) {
-            if !volume.is_unwritten() && !point.volumes.iter().any(|one| one.volume.id == volume.id)
+            if !point.volumes.iter().any(|one| one.volume.id == volume.id)
             {
                 point.warnings.push(format!("the backup has no snapshot of {volume}"));
             }
@@ -134,7 +134,8 @@ impl RestorePoint {
         let missing = || PointError::NoPolicy(stack.to_owned());
         let mut point = Self::new(store, stack).ok_or_else(missing)?;
         point.warnings.push(run::VOLUMES_ONLY.to_owned());
-        for (volume, policy) in run::covered(store, stack) {
+        for volume in store.volumes().filter(|one| run::is_in_scope(store, one, stack)) {
+            let Ok(policy) = policy::effective(store, volume, None) else { continue };
             point.volumes.push(VolumePoint::new(volume, policy, store.instance()));
         }
         if point.volumes.is_empty() { Err(missing()) } else { Ok(point) }
@@ -158,14 +159,13 @@ impl RestorePoint {
         let Some(volume) = record.map(|one| &**one) else { return Ok(()) };
         let mut policy = policy::for_restore(&self.store, &volume.name, Some(volume), None)?;
         if let Some(own) = policy.repository.as_mut().filter(|one| !one.key_name.is_empty())
-            && let Some(state) = policy::cluster_repository(current)
+            && let Some(moved) = policy::keyed_repository(current, &own.key_name)
         {
             // The repositories may have been copied to another location since the backup.
-            let base = state.location.strip_suffix(&state.key_name).unwrap_or_default();
-            own.location = format!("{base}{}", own.key_name);
+            *own = moved;
         }
         // A load command may have been added or corrected since, when a restore needed it.
-        let declared = policy::declared(current, &volume.source).map(|(_, declared)| declared);
+        let declared = policy::declared_for(current, volume).map(|(_, declared)| declared);
         if let Some(now) = declared.filter(|now| now.load.is_some() && now.dump == policy.dump) {
             policy.load.clone_from(&now.load);
         }

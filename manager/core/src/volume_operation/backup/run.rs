@@ -15,7 +15,7 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
 use shoal_proto::{BackupId, Feature};
 
-pub(super) use volumes::{awaited, covered, uncovered};
+pub(super) use volumes::{awaited, covered, is_in_scope, uncovered};
 
 use super::policy;
 use crate::clock_random::{Context, earliest};
@@ -180,7 +180,7 @@ pub fn reconcile(
 /// Returns when the cluster's schedule is due. Missed times result in one run.
 fn next_due(store: &Store, now: SystemTime) -> Option<SystemTime> {
     let schedule = policy::schedule(policy::cluster_policy(store)?).ok()??;
-    let configured = store.cluster()?.state.backup.as_ref()?.updated_at;
+    let configured = policy::config(store)?.updated_at;
     let runs = store.backup_runs().filter(|one| one.run.stack.is_empty());
     let times = runs.filter_map(|one| one.run.started_at).chain(configured);
     // The clock may have been set back.

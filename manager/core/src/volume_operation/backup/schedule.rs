@@ -1,17 +1,19 @@
-//! The control loop that starts scheduled backups.
+//! The control loop that backs up the volumes with their own schedule. The cluster's schedule
+//! starts a [run](super::run) instead.
 //!
 //! Times that were missed, because there was no leader or the volume was busy, result in one backup.
 //! A backup that cannot start is recorded as failed.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::BackupPolicy;
 
-use super::{begin, policy, record_attempt};
+use super::{PolicyError, begin, policy, record_attempt, run};
 use crate::clock_random::{Context, earliest};
-use crate::store::{Changes, Event, Object, Store};
+use crate::store::{Changes, Event, Object, Store, Volume};
+use crate::volume_operation::OperationError;
 
 /// Interval between checks of whether a postponed dump can run.
 const START_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -21,15 +23,16 @@ const START_PERIOD: Duration = Duration::from_secs(120);
 /// Remembers when the next backup is due, so that most passes do no work.
 #[derive(Debug, Default)]
 pub(crate) struct BackupScheduler {
-    /// Whether no stack or volume has changed since `next_at` was computed.
+    /// Whether no policy, volume or run has changed since `next_at` was computed.
     is_current: bool,
     next_at: Option<SystemTime>,
 }
 
 impl BackupScheduler {
     pub(crate) fn observe(&mut self, event: &Event) {
+        use Object::{BackupRun, Cluster, Stack, Volume};
         self.is_current &=
-            !matches!(event, Event::Put { new: Object::Stack(_) | Object::Volume(_), .. });
+            !matches!(event, Event::Put { new: Stack(_) | Volume(_) | Cluster(_) | BackupRun(_), .. });
     }
 
     /// Starts the backups that are due. Returns when to run again.
@@ -49,7 +52,7 @@ impl BackupScheduler {
 }
 
 /// Returns whether the policy's dump command needs a service that is stopped or has just started.
-fn awaits_start(store: &Store, policy: &BackupPolicy, now: SystemTime) -> bool {
+pub(super) fn awaits_start(store: &Store, policy: &BackupPolicy, now: SystemTime) -> bool {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
     service.is_some_and(|service| {
         let changed_at = service.run.changed_at.as_ref().map(system_time);
@@ -57,26 +60,42 @@ fn awaits_start(store: &Store, policy: &BackupPolicy, now: SystemTime) -> bool {
     })
 }
 
+pub(super) fn has_own_schedule(store: &Store, volume: &Volume) -> bool {
+    policy::declared_for(store, volume).is_some_and(|(_, own)| !own.schedule.is_empty())
+}
+
+/// Records that the backup of `volume` could not start.
+pub(super) fn record_failure(
+    mut volume: Volume,
+    error: &OperationError,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    record_attempt(&mut volume.backup, error.to_string(), context);
+    changes.update(context, volume);
+}
+
 fn reconcile(
     store: &Store,
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Option<SystemTime> {
-    let scheduled = policy::all(store).filter_map(|(stack, name, policy)| {
-        Some((name, (stack, policy, policy::schedule(policy).ok()??)))
-    });
-    let scheduled: BTreeMap<_, _> = scheduled.collect();
-    if scheduled.is_empty() {
+    if store.is_paused() || policy::all(store).all(|(.., own)| own.schedule.is_empty()) {
         return None;
     }
+    // A new operation would replace a result that a run has not read yet.
+    let mut taken: BTreeSet<_> = run::awaited(store);
     let mut next_at = None;
-    for volume in store.volumes() {
-        let Some((stack, policy, schedule)) = scheduled.get(volume.source.as_str()) else {
-            continue;
-        };
-        if volume.is_unwritten() || volume.running_operation().is_some() {
+    for volume in store.volumes().filter(|one| !one.is_unwritten()) {
+        let Some((stack, own)) = policy::declared_for(store, volume) else { continue };
+        if own.schedule.is_empty() || volume.running_operation().is_some() || taken.contains(&volume.id) {
             continue;
         }
+        let effective = policy::effective(store, volume, None);
+        if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
+            continue;
+        }
+        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(own)) else { continue };
         let mut updated = (**volume).clone();
         updated.backup.scheduled_at = Some(context.stamp());
         // The schedule begins now if the policy is new or the clock was set back.
@@ -88,13 +107,14 @@ fn reconcile(
         let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
         if due.is_none_or(|due| due > context.now) {
             next_at = earliest(next_at, due);
-        } else if awaits_start(store, policy, context.now) {
+        } else if awaits_start(store, own, context.now) {
             next_at = earliest(next_at, Some(context.now + START_CHECK_INTERVAL));
-        } else if let Err(error) =
-            begin(store, updated.clone(), (*policy).clone(), context, changes)
-        {
-            record_attempt(&mut updated.backup, error.to_string(), context);
-            changes.update(context, updated);
+        } else {
+            let start = |policy| begin(store, updated.clone(), policy, "", context, changes);
+            match effective.map_err(OperationError::from).and_then(start) {
+                Ok(started) => taken.extend(started.volumes),
+                Err(error) => record_failure(updated, &error, context, changes),
+            }
         }
     }
     next_at

@@ -26,7 +26,7 @@ fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
     let services = volume.services().filter_map(|name| store.service_by_name(name));
     let mut stacks: Vec<&Stack> =
         services.filter_map(|service| Some(&**store.stack(service.stack?)?)).collect();
-    stacks.extend(policy::declared(store, &volume.source).map(|(stack, _)| stack));
+    stacks.extend(policy::declared_for(store, volume).map(|(stack, _)| stack));
     let creates = |stack: &Stack| {
         stack.spec.volumes.iter().any(|one| one.name == volume.source && !one.external)
     };
@@ -35,7 +35,8 @@ fn owners<'a>(store: &'a Store, volume: &Volume) -> Vec<&'a Stack> {
     stacks
 }
 
-fn is_in_scope(store: &Store, volume: &Volume, stack: &str) -> bool {
+/// Returns whether the backups of `stack`, or of the cluster if it is empty, concern the volume.
+pub(crate) fn is_in_scope(store: &Store, volume: &Volume, stack: &str) -> bool {
     stack.is_empty() || owners(store, volume).iter().any(|one| one.spec.name == stack)
 }
 
@@ -84,7 +85,6 @@ fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volum
 /// Lists the volumes of a run in the order of their backups.
 pub(super) fn plan(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
     let mut volumes = covered(store, &run.stack);
-    volumes.retain(|(volume, _)| !volume.is_unwritten());
     // A dump needs a database that has not just been stopped. A stop also covers the volumes of the
     // same services that need only a pause.
     volumes.sort_by_key(|(one, policy)| (policy.dump.is_none(), !policy.stop, one.name.clone()));

@@ -1,0 +1,81 @@
+//! Implements `ctl backup ls`.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use shoal_docker::object;
+use shoal_proto::ByteSize;
+use shoal_proto::v1::{BackupSummary, ListBackupsRequest};
+
+use super::run::runs;
+use crate::client::Client;
+use crate::ui::listing::{ListArgs, Row, Table};
+use crate::ui::{output, time};
+
+const TABLE: Table<'_> = Table {
+    headers: &[
+        ("ID", "BACKUP"),
+        ("CreatedAt", "CREATED AT"),
+        ("Scope", "SCOPE"),
+        ("Volumes", "VOLUMES"),
+        ("Size", "SIZE"),
+        ("Owner", "OWNER"),
+        ("Status", "STATUS"),
+        ("Stacks", "STACKS"),
+        ("Snapshot", "SNAPSHOT"),
+    ],
+    shown: &["ID", "CreatedAt", "Scope", "Volumes", "Size", "Owner", "Status"],
+};
+
+/// Options for `ctl backup ls`.
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    /// List only the backups from which this stack can be restored
+    stack: Option<String>,
+    #[command(flatten)]
+    ids: ListArgs,
+}
+
+impl List {
+    pub(super) async fn run(self, client: &Client) -> anyhow::Result<ExitCode> {
+        let request = ListBackupsRequest { stack: self.stack.unwrap_or_default() };
+        let listed = runs(client).list_backups(request).await?.into_inner();
+        let rows: Vec<Row> = listed.backups.iter().map(row).collect();
+        self.ids.print(TABLE, &rows, &listed.backups)?;
+        for run in listed.running {
+            let (id, age) = (output::short(&run.id, false), time::ago(run.started_at.as_ref()));
+            let (scope, age) = (scope(&run.stack), age.to_lowercase());
+            output::note(format_args!("Backup {id} ({scope}) started {age} and is in progress"));
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn scope(stack: &str) -> String {
+    if stack.is_empty() { "cluster".to_owned() } else { format!("stack {stack}") }
+}
+
+fn row(backup: &BackupSummary) -> Row {
+    let id = output::short(&backup.id, false);
+    let owner = match backup.foreign {
+        true => output::short(&backup.instance, false),
+        false => "this cluster".to_owned(),
+    };
+    let status = match (backup.incomplete, &backup.incomplete_stacks[..]) {
+        (false, _) => "complete".to_owned(),
+        (true, []) => "incomplete".to_owned(),
+        (true, stacks) => format!("incomplete ({})", stacks.join(", ")),
+    };
+    let fields = object! {
+        "ID": &id,
+        "CreatedAt": time::format_go(backup.created_at.as_ref()),
+        "Scope": scope(&backup.stack),
+        "Volumes": backup.volumes.to_string(),
+        "Size": ByteSize(backup.size_bytes).to_string(),
+        "Owner": owner,
+        "Status": status,
+        "Stacks": backup.stacks.join(","),
+        "Snapshot": format!("{:.8}", backup.snapshot_id),
+    };
+    Row::new(id, fields)
+}

@@ -1,0 +1,173 @@
+//! Tests of backup runs and of the restore points that they leave.
+
+use shoal_proto::v1::{
+    BackupDump, BackupPolicy, BackupResult, ClusterState, NodeState, ReportVolumeStepRequest,
+    RunState, StackVolume, VolumeSnapshot, VolumeState,
+};
+use shoal_proto::volume::recovery_key::RecoveryKey;
+use shoal_proto::{PROTOCOL_VERSION, StackId};
+
+use super::*;
+use crate::store::{self, Volume};
+use crate::testing::{Cluster, node, service, stack};
+use crate::volume_operation::backup::restore_point::RestorePoint;
+use crate::{stack_history, volume_operation};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Returns a cluster with a daily policy. Each volume has a service of the same name. The stack `app`
+/// has `a`, `b` and `c` on node 1, and the stack `other` has `d` on node 2. `own` is the policy of `a`.
+fn cluster(own: Option<BackupPolicy>) -> Cluster {
+    let mut cluster = Cluster::default();
+    let mut state = ClusterState { id: "one".into(), protocol: PROTOCOL_VERSION, ..Default::default() };
+    policy::use_repository(&mut state, "/backups", Vec::new(), &RecoveryKey::from_random([1; 32]));
+    let config = state.backup.get_or_insert_default();
+    let (schedule, keep) = ("@daily".into(), [("last".into(), 1)].into());
+    config.policy = Some(BackupPolicy { schedule, keep, ..Default::default() });
+    config.updated_at = Some(cluster.now.into());
+    cluster.put(store::Cluster { meta: Meta::default(), state });
+    for (number, name) in [(1, "app"), (2, "other")] {
+        let (mut host, mut stack) = (node(number), stack(number, name));
+        host.description.protocol = PROTOCOL_VERSION;
+        let declared = StackVolume { name: "a".into(), backup: own.clone(), ..Default::default() };
+        Arc::make_mut(&mut stack.spec).volumes.extend((number == 1).then_some(declared));
+        cluster.put(host);
+        cluster.put(stack);
+    }
+    for (number, name, owner) in [(1, "a", 1), (2, "b", 1), (3, "c", 1), (4, "d", 2)] {
+        let stack = Some(StackId::from_bits(owner));
+        cluster.put(store::Service { stack, ..service(number, name, 1) });
+        cluster.commit(|_, context, changes| {
+            let mut volume = Volume::new(name, context);
+            volume.relocate(&node(owner), volume.copy_id.clone(), VolumeState::Ready);
+            volume.add_user(name, None, "/data");
+            changes.create(context, volume);
+        });
+    }
+    cluster
+}
+
+fn request(cluster: &mut Cluster, stack: &str) -> String {
+    cluster.commit(|store, context, changes| start(store, stack, context, changes)).unwrap()
+}
+
+/// Runs the loop until it is idle, and returns the volumes that are being backed up.
+fn settle(cluster: &mut Cluster) -> Vec<Arc<Volume>> {
+    for _ in 0..10 {
+        cluster.commit(reconcile);
+    }
+    assert!(cluster.propose(reconcile).1.is_empty());
+    cluster.store.busy_volumes().cloned().collect()
+}
+
+/// Completes the backups of all volumes, and returns the run.
+fn back_up_volumes(cluster: &mut Cluster) -> v1::BackupRun {
+    while let Some(volume) = settle(cluster).pop() {
+        let operation = volume.operation.clone().unwrap();
+        let result = BackupResult { snapshot_id: volume.name.repeat(8), ..Default::default() };
+        let report = ReportVolumeStepRequest {
+            operation_id: operation.id,
+            phase: operation.phase,
+            results: [(volume.name.clone(), result)].into(),
+            ..Default::default()
+        };
+        cluster.commit(|store, context, changes| {
+            volume_operation::report(store, volume.node.unwrap(), &report, context, changes);
+        });
+        cluster.commit(volume_operation::reconcile);
+    }
+    running(&cluster.store).unwrap().clone()
+}
+
+/// Completes the oldest run, and returns its restore point of `app`.
+fn complete(cluster: &mut Cluster) -> RestorePoint {
+    let run = back_up_volumes(cluster);
+    assert_eq!(run.phase(), Phase::State);
+    let backup = contents::of(&cluster.store, &run).unwrap().job.backup.unwrap();
+    let point = RestorePoint::from_backup(&cluster.store, &cluster.store, &backup, "app").unwrap();
+    let saved = Ok(SavedState { retained: vec![run.id.clone()], ..SavedState::default() });
+    cluster.commit(|store, context, changes| finish(store, &run.id, &saved, context, changes));
+    point
+}
+
+fn snapshots(point: &RestorePoint) -> Vec<&str> {
+    point.volumes.iter().map(|one| one.job.snapshot.as_str()).collect()
+}
+
+fn job_of(volume: &Volume) -> BackupJob {
+    volume.operation.as_ref().unwrap().job(&volume.name).unwrap().clone()
+}
+
+#[test]
+fn a_lost_node_fails_the_run_but_not_the_other_volumes() {
+    let (mut cluster, mut down) = (cluster(None), node(2));
+    down.status.set_state(NodeState::Down);
+    cluster.put(down);
+    request(&mut cluster, "");
+    assert_eq!(settle(&mut cluster).len(), 2, "backups on one node");
+    let point = complete(&mut cluster);
+    assert_eq!(snapshots(&point), ["aaaaaaaa", "bbbbbbbb", "cccccccc"]);
+    assert_eq!(point.warnings, [""; 0]);
+    assert_eq!(point.backup.unwrap().incomplete_stacks, ["other"]);
+    assert_eq!(status(&cluster.store).error, "cannot back up d");
+}
+
+#[test]
+fn a_request_during_a_run_gets_a_new_run_that_keeps_the_earlier_snapshots() {
+    let mut cluster = cluster(None);
+    let first = request(&mut cluster, "app");
+    settle(&mut cluster);
+    let second = request(&mut cluster, "app");
+    assert_ne!(first, second);
+    assert_eq!(request(&mut cluster, "app"), second);
+    assert_eq!(complete(&mut cluster).backup.unwrap().volumes, 3);
+    let job = job_of(&settle(&mut cluster)[0]);
+    assert_eq!((job.run_id, &*job.retention_group, job.keep_runs), (second, "stack:app", vec![first]));
+    for _ in 0..5 {
+        complete(&mut cluster);
+        request(&mut cluster, "app");
+    }
+    assert_eq!(cluster.store.backup_runs().count(), MAX_ENDED_RUNS + 2);
+}
+
+#[test]
+fn missed_times_start_one_run_that_leaves_a_volume_to_its_own_schedule() {
+    let mut cluster = cluster(Some(BackupPolicy { schedule: "@weekly".into(), ..Default::default() }));
+    assert!(settle(&mut cluster).is_empty());
+    request(&mut cluster, "");
+    assert_eq!(snapshots(&complete(&mut cluster))[0], "aaaaaaaa");
+    cluster.now += 3 * DAY;
+    let mut point = complete(&mut cluster);
+    assert!(settle(&mut cluster).is_empty() && running(&cluster.store).is_none());
+    assert_eq!(snapshots(&point), ["", "bbbbbbbb", "cccccccc"]);
+
+    let created_at = Some(cluster.now.into());
+    let listed = vec![VolumeSnapshot { id: "own".into(), created_at, ..Default::default() }];
+    point.choose(0, listed.clone(), Some((cluster.now - DAY).into()), "").unwrap_err();
+    point.choose(0, listed, None, "").unwrap();
+    assert_eq!((snapshots(&point)[0], point.warnings.len()), ("own", 1));
+}
+
+#[test]
+fn a_stopped_database_is_backed_up_as_files() {
+    let dump = Some(BackupDump { service: "a".into(), ..BackupDump::default() });
+    let mut cluster = cluster(Some(BackupPolicy { dump, ..BackupPolicy::default() }));
+    let mut database = (**cluster.store.service_by_name("a").unwrap()).clone();
+    database.run.set_state(RunState::Stopped);
+    cluster.put(database);
+    request(&mut cluster, "app");
+    settle(&mut cluster);
+    assert_eq!(job_of(cluster.store.volume_by_name("a").unwrap()).policy.unwrap().dump, None);
+}
+
+#[test]
+fn a_deploy_during_a_run_does_not_pair_new_code_with_old_data() {
+    let mut cluster = cluster(None);
+    let revision = stack_history::as_running(&cluster.store, "app").unwrap();
+    cluster.put(revision);
+    request(&mut cluster, "app");
+    back_up_volumes(&mut cluster);
+    cluster.put(store::Stack { revision: 2, ..stack(1, "app") });
+    let point = complete(&mut cluster);
+    assert_eq!((point.revision.id.number, point.warnings.len()), (1, 1));
+}

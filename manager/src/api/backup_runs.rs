@@ -1,0 +1,92 @@
+//! The `BackupRuns` service, and access to the repository of the cluster state.
+
+use shoal_core::store::Store;
+use shoal_core::volume_operation::backup::run::{self, RunError, contents};
+use shoal_proto::v1::backup_runs_server::BackupRuns;
+use shoal_proto::v1::{self, BackupRun, BackupSecrets, BackupSummary, ClusterRepositoryRequest};
+use tonic::{Code, Request, Response, Status};
+
+use super::Api;
+use super::error::not_found;
+use crate::state_backups;
+
+impl Api {
+    /// Checks whether the repository at `location` exists, and whether `secrets` open it.
+    pub(super) async fn probe_repository(
+        &self,
+        location: &str,
+        secrets: BackupSecrets,
+    ) -> Result<v1::ProbeRepositoryResponse, Status> {
+        let (location, secrets) = (location.to_owned(), Some(secrets));
+        let request = ClusterRepositoryRequest { location, secrets, ..Default::default() };
+        let mut client = state_backups::client(&self.shared.credentials, &self.store().await?)?;
+        Ok(client.probe_repository(request).await?.into_inner())
+    }
+
+    /// Lists the backups in the policy's repository, oldest first.
+    pub(super) async fn backups(&self, store: &Store) -> Result<Vec<BackupSummary>, Status> {
+        let request = contents::repository(store).ok_or_else(|| run_status(RunError::NoPolicy))?;
+        let mut client = state_backups::client(&self.shared.credentials, store)?;
+        let mut backups = match client.read_backups(request).await {
+            // The first run creates the repository.
+            Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => Vec::new(),
+            listed => listed?.into_inner().backups,
+        };
+        backups.iter_mut().for_each(|one| one.foreign = one.instance != store.instance());
+        Ok(backups)
+    }
+}
+
+#[tonic::async_trait]
+impl BackupRuns for Api {
+    async fn start_backup_run(
+        &self,
+        request: Request<v1::StartBackupRunRequest>,
+    ) -> Result<Response<v1::StartBackupRunResponse>, Status> {
+        let stack = request.into_inner().stack;
+        let started = self.change(|store, context, changes| {
+            run::start(store, &stack, context, changes).map_err(run_status)
+        });
+        Ok(Response::new(v1::StartBackupRunResponse { id: started.await?.0 }))
+    }
+
+    async fn get_backup_run(
+        &self,
+        request: Request<v1::GetBackupRunRequest>,
+    ) -> Result<Response<v1::GetBackupRunResponse>, Status> {
+        let store = self.store().await?;
+        let record = store.backup_run(&request.get_ref().id).ok_or_else(|| {
+            Status::not_found("no such backup run; newer runs may have replaced it")
+        })?;
+        Ok(Response::new(v1::GetBackupRunResponse { run: Some(record.run.clone()) }))
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        let (stack, store) = (request.into_inner().stack, self.store().await?);
+        let mut backups = self.backups(&store).await?;
+        if !stack.is_empty() {
+            backups.retain(|one| one.contains(&stack));
+            for backup in &mut backups {
+                backup.stacks.retain(|name| *name == stack);
+                backup.incomplete_stacks.retain(|name| *name == stack);
+                backup.incomplete = backup.lacks_part_of(&stack);
+            }
+        }
+        let running = run::unfinished(&store)
+            .map(|one| BackupRun { volumes: Vec::new(), warnings: Vec::new(), ..one.run.clone() })
+            .filter(|run| stack.is_empty() || run.stack.is_empty() || run.stack == stack)
+            .filter(|run| backups.iter().all(|one| one.id != run.id))
+            .collect();
+        Ok(Response::new(v1::ListBackupsResponse { backups, running }))
+    }
+}
+
+fn run_status(error: RunError) -> Status {
+    match error {
+        RunError::Lookup(error) => not_found(error),
+        other => Status::failed_precondition(other.to_string()),
+    }
+}

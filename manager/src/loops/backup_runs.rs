@@ -1,0 +1,58 @@
+//! Drives the backups of the cluster and of stacks. The logic is in [`run`].
+
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use shoal_core::store::{Changes, Object, Store};
+use shoal_core::volume_operation::backup::run::{self, RunError};
+use shoal_proto::v1::{BackupRunPhase, SavedState};
+
+use super::{Environment, Jobs, Loop, Now, Step};
+use crate::raft::Commit;
+
+/// Longest sleep until a scheduled run, because the wall clock may be adjusted.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
+pub(super) struct BackupRunLoop {
+    env: Arc<dyn Environment>,
+    /// Saves the state for one run at a time, because expiring a backup locks the repository.
+    saves: Jobs<(String, Result<SavedState, RunError>)>,
+    has_runs: bool,
+}
+
+impl BackupRunLoop {
+    pub(super) fn new(env: &Arc<dyn Environment>) -> Self {
+        Self { env: Arc::clone(env), saves: Jobs::new(), has_runs: false }
+    }
+}
+
+impl Loop for BackupRunLoop {
+    fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        let mut changes = Changes::default();
+        self.saves.finished.retain(|(id, _)| store.backup_run(id).is_some_and(|one| !one.has_ended()));
+        if let Some((id, saved)) = self.saves.finished.first() {
+            run::finish(store, id, saved, &now.context, &mut changes);
+            return Step::new(changes, None);
+        }
+        let ready = run::unfinished(store).find(|one| one.run.phase() == BackupRunPhase::State);
+        if let Some(record) = ready.filter(|_| !self.saves.is_running()) {
+            let (env, store, run) = (Arc::clone(&self.env), store.clone(), record.run.clone());
+            self.saves.start(async move { (run.id.clone(), env.save_state(&store, &run).await) });
+        }
+        self.has_runs = run::running(store).is_some();
+        let wake_at = run::reconcile(store, &mut now.context, &mut changes);
+        Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
+    }
+
+    fn observe(&mut self, commit: &Commit) -> bool {
+        commit.touches(|object| match object {
+            Object::Volume(_) => self.has_runs,
+            other => matches!(other, Object::BackupRun(_) | Object::Cluster(_)),
+        })
+    }
+
+    fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+        self.saves.poll(context)
+    }
+}

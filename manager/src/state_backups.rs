@@ -1,0 +1,144 @@
+//! Saves and reads the snapshots of the cluster state through this manager's own node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use shoal_core::store::{Node, Store};
+use shoal_core::volume_operation::backup::run::{RunError, contents};
+use shoal_proto::NodeId;
+use shoal_proto::spec::image_name::without_digest;
+use shoal_proto::v1::images_client::ImagesClient;
+use shoal_proto::v1::state_backups_client::StateBackupsClient;
+use shoal_proto::v1::{
+    BackupRun, ClusterRepositoryRequest, ImageOrigin, ImageToSave, InspectImageRequest,
+    ResolveImageRequest, SavedState, StateChunk,
+};
+use shoal_rpc::client::MAX_MESSAGE;
+use shoal_rpc::dial::node_endpoint;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::backup::{self, Backup};
+use crate::ca::Credentials;
+use crate::keys::UnlockKey;
+use crate::node_client;
+
+/// Number of attempts to reach the node, which rejects calls right after the agent has started.
+const MAX_ATTEMPTS: usize = 30;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for asking a node where an image came from.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_CONCURRENT_RESOLVES: usize = 8;
+
+pub(crate) fn own_node<'a>(credentials: &Credentials, store: &'a Store) -> Result<&'a Arc<Node>, Status> {
+    let node = store.node(credentials.current().identity().node);
+    node.ok_or_else(|| Status::unavailable("this manager is not a node of the cluster"))
+}
+
+/// Returns a client of this manager's own node.
+pub(crate) fn client(
+    credentials: &Credentials,
+    store: &Store,
+) -> Result<StateBackupsClient<Channel>, Status> {
+    let node = own_node(credentials, store)?;
+    let endpoint = node_endpoint(&node.status.address, node.id, credentials.current().client_config())
+        .map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(StateBackupsClient::new(endpoint.connect_lazy()).max_decoding_message_size(MAX_MESSAGE))
+}
+
+fn key_of(request: &ClusterRepositoryRequest) -> UnlockKey {
+    backup::repository_key(&request.secrets.clone().unwrap_or_default().password)
+}
+
+/// Reads the store in the snapshot that `request` names.
+pub(crate) async fn read(
+    mut client: StateBackupsClient<Channel>,
+    request: ClusterRepositoryRequest,
+) -> Result<Store, Status> {
+    let (key, mut file) = (key_of(&request), Vec::new());
+    let mut chunks = client.read_state(request).await?.into_inner();
+    while let Some(chunk) = chunks.message().await? {
+        file.extend(chunk.data);
+    }
+    let opened = shoal_spawn::blocking(move || Backup::open(&file, Some(&key))).await;
+    let opened = opened.map_err(|error| Status::internal(error.to_string()))?;
+    Ok(opened.map_err(|error| Status::failed_precondition(error.to_string()))?.store)
+}
+
+/// Writes the snapshot that ends `run`, with `store` and the images.
+pub(crate) async fn save(
+    credentials: &Credentials,
+    store: &Store,
+    run: &BackupRun,
+) -> Result<SavedState, RunError> {
+    let mut attempts = 1;
+    loop {
+        match try_save(credentials, store, contents::of(store, run)?).await {
+            Err(status) if status.code() != Code::FailedPrecondition && attempts < MAX_ATTEMPTS => {}
+            saved => return saved.map_err(|status| RunError::Save(status.message().to_owned())),
+        }
+        attempts += 1;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn try_save(
+    credentials: &Credentials,
+    store: &Store,
+    contents::Contents { mut job, unresolved }: contents::Contents,
+) -> Result<SavedState, Status> {
+    let mut lookups = Vec::new();
+    for (image, node) in unresolved {
+        lookups.push(pin_local(credentials, store, image, node));
+    }
+    let pinned: Vec<_> = stream::iter(lookups).buffered(MAX_CONCURRENT_RESOLVES).collect().await;
+    job.images.extend(pinned.into_iter().flatten());
+
+    let (state, key) = (store.clone(), job.repository.as_ref().map(key_of));
+    let encode = move || StateChunk::split(&backup::encode_with(&state, key));
+    let encoded = shoal_spawn::blocking(encode).await;
+    let mut chunks = encoded.map_err(|error| Status::internal(error.to_string()))?;
+    chunks.push(StateChunk { data: Vec::new(), job: Some(job) });
+    match client(credentials, store)?.save_state(stream::iter(chunks)).await {
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            Err(node_client::failed(own_node(credentials, store)?, &status))
+        }
+        saved => Ok(saved?.into_inner()),
+    }
+}
+
+/// Returns `image` with a digest, if it was created on `node` or else on this manager.
+async fn pin_local(
+    credentials: &Credentials,
+    store: &Store,
+    mut image: ImageToSave,
+    node: Option<NodeId>,
+) -> Option<ImageToSave> {
+    let own = own_node(credentials, store).ok();
+    let nodes = Vec::from_iter(node.and_then(|id| store.node(id)).into_iter().chain(own));
+    for node in nodes {
+        let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, resolve(credentials, node, &image.name));
+        let Ok(Ok((digest, origin))) = lookup.await else { continue };
+        let source = image.source.get_or_insert_default();
+        source.reference = format!("{}@{digest}", without_digest(&image.name));
+        source.set_origin(origin);
+        return (origin == ImageOrigin::Local).then_some(image);
+    }
+    None
+}
+
+/// Returns the digest and the origin of an image that `node` has.
+async fn resolve(
+    credentials: &Credentials,
+    node: &Node,
+    name: &str,
+) -> Result<(String, ImageOrigin), Status> {
+    // A node that lacks the image would query the registry to resolve it.
+    let channel = node_client::connect(credentials, node, "/shoal.v1.Images/InspectImage").await?;
+    ImagesClient::new(channel).inspect_image(InspectImageRequest { image: name.to_owned() }).await?;
+    let channel = node_client::connect(credentials, node, "/shoal.v1.Images/ResolveImage").await?;
+    let request = ResolveImageRequest { reference: name.to_owned(), ..Default::default() };
+    let found = ImagesClient::new(channel).resolve_image(request).await?.into_inner();
+    Ok((found.digest.clone(), found.origin()))
+}
