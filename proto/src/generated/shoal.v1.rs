@@ -3668,7 +3668,7 @@ pub struct SavedState {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// IDs of all backups of this cluster instance that the repository still has.
+    /// IDs of the backups of the same stack, or of the cluster, that the retention rules have kept.
     #[prost(string, repeated, tag = "4")]
     pub retained: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -11833,6 +11833,22 @@ impl ::prost::Name for ProbeRepositoryResponse {
         "/shoal.v1.ProbeRepositoryResponse".into()
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadBackupsResponse {
+    /// Oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub backups: ::prost::alloc::vec::Vec<BackupSummary>,
+}
+impl ::prost::Name for ReadBackupsResponse {
+    const NAME: &'static str = "ReadBackupsResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ReadBackupsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ReadBackupsResponse".into()
+    }
+}
 /// A part of a backup file.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StateChunk {
@@ -12019,7 +12035,7 @@ pub mod state_backups_client {
         pub fn read_backups(
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterRepositoryRequest>,
-        ) -> crate::grpc::Reply<'_, super::ListBackupsResponse>
+        ) -> crate::grpc::Reply<'_, super::ReadBackupsResponse>
         where
             T: Send,
             T::Future: Send,
@@ -12103,7 +12119,7 @@ pub mod state_backups_server {
             &self,
             request: tonic::Request<super::ClusterRepositoryRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::ListBackupsResponse>,
+            tonic::Response<super::ReadBackupsResponse>,
             tonic::Status,
         >;
         /// Writes one snapshot and applies the retention rules.
@@ -12295,6 +12311,7 @@ pub mod state_backups_server {
 }
 crate::grpc::wire_message!(ClusterRepositoryRequest);
 crate::grpc::wire_message!(ProbeRepositoryResponse);
+crate::grpc::wire_message!(ReadBackupsResponse);
 crate::grpc::wire_message!(StateChunk);
 crate::grpc::wire_message!(SavedState);
 crate::grpc::wire_message!(RestoreImagesResponse);
