@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::bootstrap::Bootstrap;
+use crate::ca::Credentials;
 use crate::certificates::Issuer;
 use crate::dispatcher::Dispatcher;
 use crate::loops::{self, Environment, NotifyError};
@@ -36,12 +37,13 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn run(
     raft: Raft,
     dispatcher: Dispatcher,
+    credentials: Credentials,
     mut bootstrap: Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
     while raft.elected().await {
         tracing::info!(raft.term = raft.status().term, "leading");
         tokio::select! {
-            () = lead(&raft, &dispatcher, &mut bootstrap) => {}
+            () = lead(&raft, &dispatcher, &credentials, &mut bootstrap) => {}
             () = raft.deposed() => {
                 tracing::info!("lost leadership");
                 continue;
@@ -57,6 +59,7 @@ pub(crate) async fn run(
 async fn lead(
     raft: &Raft,
     dispatcher: &Dispatcher,
+    credentials: &Credentials,
     bootstrap: &mut Option<(Bootstrap, watch::Sender<bool>)>,
 ) {
     let mut extra_grace = Duration::ZERO;
@@ -79,6 +82,7 @@ async fn lead(
         raft: raft.clone(),
         published: raft.published(),
         dispatcher: dispatcher.clone(),
+        credentials: credentials.clone(),
         issuer: Issuer::new(raft.clone(), dispatcher.clone()),
     });
     // Each loop has its own task, so that a long step delays no other loop.
@@ -107,6 +111,7 @@ struct ManagerEnvironment {
     raft: Raft,
     published: PublishedState,
     dispatcher: Dispatcher,
+    credentials: Credentials,
     issuer: Issuer,
 }
 

@@ -26,9 +26,9 @@ use shoal_core::clock_random::Context;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
+use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
 use shoal_proto::v1::{BackupRun, SavedState};
-use shoal_core::volume_operation::backup::check;
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
 use crate::{alerts, backup_checks, ca_rotation, certificates, encryption, membership};

@@ -114,11 +114,16 @@ impl Manager {
             config.info,
             config.address,
             node_ca.clone(),
-            config.credentials,
+            config.credentials.clone(),
         );
         let (sender, bootstrapped) = watch::channel(config.bootstrap.is_none());
         let bootstrap = config.bootstrap.map(|bootstrap| (bootstrap, sender));
-        let leader = shoal_spawn::task(leader::run(raft.clone(), dispatcher.clone(), bootstrap));
+        let leader = shoal_spawn::task(leader::run(
+            raft.clone(),
+            dispatcher.clone(),
+            config.credentials,
+            bootstrap,
+        ));
         let quorum = shoal_spawn::task(alerts::quorum::watch(raft.clone()));
         Ok(Self { raft, api, dispatcher, node_ca, peers, bootstrapped, leader, quorum })
     }

@@ -31,7 +31,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_CONCURRENT_RESOLVES: usize = 8;
 
-pub(crate) fn own_node<'a>(credentials: &Credentials, store: &'a Store) -> Result<&'a Arc<Node>, Status> {
+pub(crate) fn own_node<'a>(
+    credentials: &Credentials,
+    store: &'a Store,
+) -> Result<&'a Arc<Node>, Status> {
     let node = store.node(credentials.current().identity().node);
     node.ok_or_else(|| Status::unavailable("this manager is not a node of the cluster"))
 }
@@ -42,8 +45,9 @@ pub(crate) fn client(
     store: &Store,
 ) -> Result<StateBackupsClient<Channel>, Status> {
     let node = own_node(credentials, store)?;
-    let endpoint = node_endpoint(&node.status.address, node.id, credentials.current().client_config())
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    let endpoint =
+        node_endpoint(&node.status.address, node.id, credentials.current().client_config())
+            .map_err(|error| Status::unavailable(error.to_string()))?;
     Ok(StateBackupsClient::new(endpoint.connect_lazy()).max_decoding_message_size(MAX_MESSAGE))
 }
 
@@ -75,7 +79,8 @@ pub(crate) async fn save(
     let mut attempts = 1;
     loop {
         match try_save(credentials, store, contents::of(store, run)?).await {
-            Err(status) if status.code() != Code::FailedPrecondition && attempts < MAX_ATTEMPTS => {}
+            Err(status) if status.code() != Code::FailedPrecondition && attempts < MAX_ATTEMPTS => {
+            }
             saved => return saved.map_err(|status| RunError::Save(status.message().to_owned())),
         }
         attempts += 1;
@@ -136,7 +141,9 @@ async fn resolve(
 ) -> Result<(String, ImageOrigin), Status> {
     // A node that lacks the image would query the registry to resolve it.
     let channel = node_client::connect(credentials, node, "/shoal.v1.Images/InspectImage").await?;
-    ImagesClient::new(channel).inspect_image(InspectImageRequest { image: name.to_owned() }).await?;
+    ImagesClient::new(channel)
+        .inspect_image(InspectImageRequest { image: name.to_owned() })
+        .await?;
     let channel = node_client::connect(credentials, node, "/shoal.v1.Images/ResolveImage").await?;
     let request = ResolveImageRequest { reference: name.to_owned(), ..Default::default() };
     let found = ImagesClient::new(channel).resolve_image(request).await?.into_inner();

@@ -2,9 +2,9 @@
 //!
 //! Performs no I/O and may depend on any other module of this crate.
 
-mod backup_run;
 mod alert;
 pub(crate) mod assignments;
+mod backup_run;
 pub mod error_info;
 pub mod grant;
 pub mod id;

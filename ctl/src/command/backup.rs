@@ -2,8 +2,8 @@
 
 mod check;
 mod forget;
-pub(super) mod policy;
 mod list;
+pub(super) mod policy;
 pub(super) mod run;
 mod secrets;
 

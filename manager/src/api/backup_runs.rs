@@ -29,7 +29,9 @@ impl Api {
         let mut client = state_backups::client(&self.shared.credentials, store)?;
         let mut backups = match client.read_backups(request).await {
             // The first run creates the repository.
-            Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => Vec::new(),
+            Err(status) if status.code() == Code::NotFound && run::running(store).is_some() => {
+                Vec::new()
+            }
             listed => listed?.into_inner().backups,
         };
         backups.iter_mut().for_each(|one| one.foreign = one.instance != store.instance());

@@ -2,7 +2,9 @@
 
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy;
-use shoal_core::volume_operation::backup::restore_point::{self, PointError, RestorePoint, VolumePoint};
+use shoal_core::volume_operation::backup::restore_point::{
+    self, PointError, RestorePoint, VolumePoint,
+};
 use shoal_core::volume_operation::backup::run::contents;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{
@@ -53,13 +55,15 @@ impl Api {
             return own;
         }
         let backups = self.backups(store).await?;
-        let (backup, warnings) = match restore_point::select(&backups, stack, at, id, store.instance()) {
-            Err(_) if prefers_own => return own,
-            selected => selected.map_err(point_status)?,
-        };
+        let (backup, warnings) =
+            match restore_point::select(&backups, stack, at, id, store.instance()) {
+                Err(_) if prefers_own => return own,
+                selected => selected.map_err(point_status)?,
+            };
         let client = state_backups::client(&self.shared.credentials, store)?;
         let archived = state_backups::read(client, snapshot_request(store, backup)).await?;
-        let mut point = RestorePoint::from_backup(store, &archived, backup, stack).map_err(point_status)?;
+        let mut point =
+            RestorePoint::from_backup(store, &archived, backup, stack).map_err(point_status)?;
         point.warnings.extend(warnings);
         Ok(point)
     }
@@ -71,7 +75,8 @@ impl Api {
         archived: &Store,
         point: &VolumePoint,
     ) -> Result<Vec<VolumeSnapshot>, Status> {
-        let repository = point.job.policy.clone().unwrap_or_default().repository.unwrap_or_default();
+        let repository =
+            point.job.policy.clone().unwrap_or_default().repository.unwrap_or_default();
         let mut secrets = policy::secrets(store, &repository);
         if secrets.password.is_empty() {
             // The secrets were removed with the stack.
@@ -82,7 +87,8 @@ impl Api {
             Some(node) if node.status.state() == NodeState::Ready => node,
             _ => state_backups::own_node(&self.shared.credentials, store)?,
         };
-        let request = ReadSnapshotsRequest { location: repository.location, secrets: Some(secrets) };
+        let request =
+            ReadSnapshotsRequest { location: repository.location, secrets: Some(secrets) };
         self.read_snapshots(node, request).await
     }
 

@@ -30,7 +30,9 @@ impl BackupRunLoop {
 impl Loop for BackupRunLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
         let mut changes = Changes::default();
-        self.saves.finished.retain(|(id, _)| store.backup_run(id).is_some_and(|one| !one.has_ended()));
+        self.saves
+            .finished
+            .retain(|(id, _)| store.backup_run(id).is_some_and(|one| !one.has_ended()));
         if let Some((id, saved)) = self.saves.finished.first() {
             run::finish(store, id, saved, &now.context, &mut changes);
             return Step::new(changes, None);

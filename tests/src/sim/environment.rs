@@ -14,13 +14,13 @@ use shoal_core::alert::outbox::Batch;
 use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Notifier, Origin, Store};
-use shoal_core::volume_operation::backup::run::RunError;
 use shoal_core::volume_operation::backup::check;
+use shoal_core::volume_operation::backup::run::RunError;
 use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
-use shoal_proto::v1::{BackupRun, SavedState, KeyPairPem};
+use shoal_proto::v1::{BackupRun, KeyPairPem, SavedState};
 use tokio::sync::oneshot;
 
 use super::{FAULT_DURATION, HostId, Rng, Time, World};

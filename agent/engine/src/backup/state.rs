@@ -81,7 +81,10 @@ impl StateRepository {
     /// # Errors
     ///
     /// Fails if the snapshot cannot be read.
-    pub fn read_state<'a>(&'a self, snapshot: &'a str) -> BoxFuture<'a, Result<Vec<u8>, StateError>> {
+    pub fn read_state<'a>(
+        &'a self,
+        snapshot: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<u8>, StateError>> {
         Box::pin(async move {
             let Self { node, location, secrets } = self;
             let scratch = Scratch::new(&node.data_dir);
@@ -127,7 +130,11 @@ impl StateRepository {
     }
 
     /// Writes one snapshot with the backup file `state` and all images of `job` that are available.
-    pub(crate) async fn save(&self, job: SaveStateJob, state: Vec<u8>) -> Result<SavedState, StateError> {
+    pub(crate) async fn save(
+        &self,
+        job: SaveStateJob,
+        state: Vec<u8>,
+    ) -> Result<SavedState, StateError> {
         let mut summary = job.backup.clone().unwrap_or_default();
         let parameters = self.parameters(&job, &summary);
         let backup = Backup::open(&self.node, &parameters, &self.secrets)?;

@@ -35,7 +35,9 @@ impl StateBackups for VolumesApi {
         request: Request<ClusterRepositoryRequest>,
     ) -> Reply<v1::ReadBackupsResponse> {
         let backups = match self.repository(request.get_ref()).list().await {
-            Err(error @ StateError::Missing(_)) => return Err(Status::not_found(error.to_string())),
+            Err(error @ StateError::Missing(_)) => {
+                return Err(Status::not_found(error.to_string()));
+            }
             listed => listed?,
         };
         Ok(Response::new(v1::ReadBackupsResponse { backups }))

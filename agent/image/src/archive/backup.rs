@@ -52,8 +52,8 @@ impl ImageStore {
         }
         let tag = reference.without_digest().filter(|tag| index.is_created_locally(tag));
         let tagged = tag.and_then(|tag| index.by_reference(&tag));
-        let has_local_tag =
-            reference.digest().is_none() || images.iter().any(|(id, _)| tagged.as_ref() == Some(id));
+        let has_local_tag = reference.digest().is_none()
+            || images.iter().any(|(id, _)| tagged.as_ref() == Some(id));
         let description =
             Description { name: name.to_owned(), top: top.clone(), has_local_tag, images };
         let dir = dir.to_owned();
@@ -79,7 +79,8 @@ impl ImageStore {
     /// Fails if this node does not have the blob, or the disk is full.
     pub async fn back_up_registry_blob(&self, blob: &Digest, dir: &Path) -> Result<(), ImageError> {
         let (from, to) = (self.inner.content.layout().registry_blob(blob), blob_path(dir, blob));
-        let open = |path: &Path| File::open(path).map_err(|error| ImageError::io("read", path, error));
+        let open =
+            |path: &Path| File::open(path).map_err(|error| ImageError::io("read", path, error));
         self.blocking(blob.as_str(), move |_| link_or_copy(&from, &to, || open(&from))).await
     }
 }
@@ -145,7 +146,8 @@ fn read(store: &Arc<Inner>, dir: &Path, stop: &CancelToken) -> Result<String, Im
     for (id, image) in images {
         let _lease = Lease::new(store, image.layers.clone());
         for layer in image.layers.iter().filter(|layer| store.content.needs_layer(layer)) {
-            let expected = Expected { blob: None, diff_id: Some(layer.clone()), stop: stop.clone() };
+            let expected =
+                Expected { blob: None, diff_id: Some(layer.clone()), stop: stop.clone() };
             store_layer(store, layer.as_str(), &blob_path(dir, layer), expected)?;
         }
         // The platform's manifest comes first, and the document that the name resolves to last.

@@ -30,7 +30,8 @@ pub(crate) struct Run {
 impl Run {
     /// Backs up `stack`, or the cluster if it is empty.
     pub(crate) async fn run(self, client: &Client, stack: String) -> anyhow::Result<ExitCode> {
-        let id = runs(client).start_backup_run(StartBackupRunRequest { stack }).await?.into_inner().id;
+        let id =
+            runs(client).start_backup_run(StartBackupRunRequest { stack }).await?.into_inner().id;
         if !self.detach {
             wait(client, &id).await?;
         }
@@ -110,7 +111,9 @@ fn describe_volume(volume: &BackupRunVolume) -> Vec<String> {
     let Some(result) = &volume.result else { return lines };
     let size = ByteSize(result.size_bytes);
     lines.push(format!("Saved {name} as snapshot {:.8} ({size})", result.snapshot_id));
-    lines.extend(result.deleted.iter().map(|id| format!("Deleted expired snapshot {id:.8} of {name}")));
+    lines.extend(
+        result.deleted.iter().map(|id| format!("Deleted expired snapshot {id:.8} of {name}")),
+    );
     lines.extend(result.warnings.iter().map(|warning| format!("warning: {name}: {warning}")));
     if !result.inconsistency.is_empty() {
         lines.push(format!(

@@ -98,7 +98,9 @@ impl Policy<'_> {
         match object {
             Object::Stack(stack) => self.require_stack(&stack.spec.name),
             Object::Restore(restore) => self.require_stack(&restore.status.stack),
-            Object::BackupRun(one) if !one.run.stack.is_empty() => self.require_stack(&one.run.stack),
+            Object::BackupRun(one) if !one.run.stack.is_empty() => {
+                self.require_stack(&one.run.stack)
+            }
             Object::StackRevision(revision) => check_parent(Key::Stack(revision.id.stack)),
             Object::Service(one) => self.require_owner(one.stack, "service", &one.spec.name),
             Object::Revision(revision) => check_parent(Key::Service(revision.id.service)),

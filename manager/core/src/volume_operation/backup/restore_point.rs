@@ -117,8 +117,7 @@ impl RestorePoint {
             point.add_volume(current, entry)?;
         }
         for (volume, _) in run::covered(archived, stack) {
-            if !point.volumes.iter().any(|one| one.volume.id == volume.id)
-            {
+            if !point.volumes.iter().any(|one| one.volume.id == volume.id) {
                 point.warnings.push(format!("the backup has no snapshot of {volume}"));
             }
         }
@@ -198,7 +197,8 @@ impl RestorePoint {
         let is_exact = snapshots.iter().any(is_of_run) || self.backup.is_none() && !id.is_empty();
         let selected = self.backup.as_ref().filter(|_| !id.is_empty());
         let limit = at.or(selected.and_then(|backup| backup.created_at));
-        snapshots.retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
+        snapshots
+            .retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
         let volume = &point.volume;
         if snapshots.is_empty() {
             return Err(PointError::NoSnapshot(volume.name.clone()));

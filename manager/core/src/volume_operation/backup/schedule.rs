@@ -31,8 +31,10 @@ pub(crate) struct BackupScheduler {
 impl BackupScheduler {
     pub(crate) fn observe(&mut self, event: &Event) {
         use Object::{BackupRun, Cluster, Stack, Volume};
-        self.is_current &=
-            !matches!(event, Event::Put { new: Stack(_) | Volume(_) | Cluster(_) | BackupRun(_), .. });
+        self.is_current &= !matches!(
+            event,
+            Event::Put { new: Stack(_) | Volume(_) | Cluster(_) | BackupRun(_), .. }
+        );
     }
 
     /// Starts the backups that are due. Returns when to run again.
@@ -88,14 +90,19 @@ fn reconcile(
     let mut next_at = None;
     for volume in store.volumes().filter(|one| !one.is_unwritten()) {
         let Some((stack, own)) = policy::declared_for(store, volume) else { continue };
-        if own.schedule.is_empty() || volume.running_operation().is_some() || taken.contains(&volume.id) {
+        if own.schedule.is_empty()
+            || volume.running_operation().is_some()
+            || taken.contains(&volume.id)
+        {
             continue;
         }
         let effective = policy::effective(store, volume, None);
         if matches!(effective, Err(PolicyError::Missing(_) | PolicyError::Excluded { .. })) {
             continue;
         }
-        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(own)) else { continue };
+        let Ok(Some(schedule)) = policy::schedule(effective.as_ref().unwrap_or(own)) else {
+            continue;
+        };
         let mut updated = (**volume).clone();
         updated.backup.scheduled_at = Some(context.stamp());
         // The schedule begins now if the policy is new or the clock was set back.

@@ -30,12 +30,14 @@ pub fn select<'a>(
     if !id.is_empty() && all.len() != 1 {
         return Err(PointError::NoUniqueMatch { subject, id: id.to_owned(), count: all.len() });
     }
-    let too_early = || PointError::TooEarly { at: describe_time(at), oldest: describe_time(oldest) };
+    let too_early =
+        || PointError::TooEarly { at: describe_time(at), oldest: describe_time(oldest) };
     let latest = *all.last().ok_or_else(too_early)?;
     if let Some(rival) = rival(&all, latest, instance) {
         return Err(PointError::Histories(format!("{} or {}", describe(latest), describe(rival))));
     }
-    let is_usable = |one: &&BackupSummary| one.instance == latest.instance && !one.lacks_part_of(stack);
+    let is_usable =
+        |one: &&BackupSummary| one.instance == latest.instance && !one.lacks_part_of(stack);
     let chosen = all.into_iter().rfind(is_usable).unwrap_or(latest);
     let mut warnings = Vec::new();
     if chosen.id != latest.id {

@@ -45,7 +45,8 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
     if stacks.is_empty() && !is_cluster {
         return Err(RunError::StackRemoved(run.stack.clone()));
     }
-    let manifests = store.payloads().filter(|one| is_cluster && one.kind() == PayloadKind::Manifest);
+    let manifests =
+        store.payloads().filter(|one| is_cluster && one.kind() == PayloadKind::Manifest);
     let (known, unresolved): (Vec<_>, Vec<_>) =
         images(store, run, &stacks).into_iter().partition(|(image, _)| {
             image.source.as_ref().is_some_and(|source| !source.reference.is_empty())

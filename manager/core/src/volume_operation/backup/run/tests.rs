@@ -19,7 +19,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// has `a`, `b` and `c` on node 1, and the stack `other` has `d` on node 2. `own` is the policy of `a`.
 fn cluster(own: Option<BackupPolicy>) -> Cluster {
     let mut cluster = Cluster::default();
-    let mut state = ClusterState { id: "one".into(), protocol: PROTOCOL_VERSION, ..Default::default() };
+    let mut state =
+        ClusterState { id: "one".into(), protocol: PROTOCOL_VERSION, ..Default::default() };
     policy::use_repository(&mut state, "/backups", Vec::new(), &RecoveryKey::from_random([1; 32]));
     let config = state.backup.get_or_insert_default();
     let (schedule, keep) = ("@daily".into(), [("last".into(), 1)].into());
@@ -122,7 +123,10 @@ fn a_request_during_a_run_gets_a_new_run_that_keeps_the_earlier_snapshots() {
     assert_eq!(request(&mut cluster, "app"), second);
     assert_eq!(complete(&mut cluster).backup.unwrap().volumes, 3);
     let job = job_of(&settle(&mut cluster)[0]);
-    assert_eq!((job.run_id, &*job.retention_group, job.keep_runs), (second, "stack:app", vec![first]));
+    assert_eq!(
+        (job.run_id, &*job.retention_group, job.keep_runs),
+        (second, "stack:app", vec![first])
+    );
     for _ in 0..5 {
         complete(&mut cluster);
         request(&mut cluster, "app");
@@ -132,7 +136,8 @@ fn a_request_during_a_run_gets_a_new_run_that_keeps_the_earlier_snapshots() {
 
 #[test]
 fn missed_times_start_one_run_that_leaves_a_volume_to_its_own_schedule() {
-    let mut cluster = cluster(Some(BackupPolicy { schedule: "@weekly".into(), ..Default::default() }));
+    let mut cluster =
+        cluster(Some(BackupPolicy { schedule: "@weekly".into(), ..Default::default() }));
     assert!(settle(&mut cluster).is_empty());
     request(&mut cluster, "");
     assert_eq!(snapshots(&complete(&mut cluster))[0], "aaaaaaaa");

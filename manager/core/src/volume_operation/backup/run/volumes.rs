@@ -125,7 +125,8 @@ pub(super) fn start_next(
     let may_wait =
         run.started_at.is_some_and(|at| abs_diff(now, system_time(&at)) < POSTPONE_TIMEOUT);
     let mut started = BTreeMap::new();
-    let waiting = run.volumes.iter_mut().filter(|one| one.is_pending() && one.operation_id.is_empty());
+    let waiting =
+        run.volumes.iter_mut().filter(|one| one.is_pending() && one.operation_id.is_empty());
     for entry in waiting {
         let Some(volume) = record(store, entry) else { continue };
         if volume.node.is_some_and(|node| full.contains(&node))
@@ -193,7 +194,8 @@ fn related_operations<'a>(
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
 fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    match service.filter(|one| one.is_stopped() || crate::revision::replicas(&one.spec) == Some(0)) {
+    match service.filter(|one| one.is_stopped() || crate::revision::replicas(&one.spec) == Some(0))
+    {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,
     }
