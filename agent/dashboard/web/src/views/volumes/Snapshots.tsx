@@ -29,7 +29,10 @@ function columnsOf(listing: Listing): Column<VolumeSnapshot>[] {
     { title: "Created", cell: ({ createdAt }) => <Time value={createdAt} /> },
     { title: "Contents", cell: contentsOf },
     { title: "Node", cell: ({ node }) => node },
-    { title: "Size", cell: ({ sizeBytes }) => (sizeBytes === undefined ? "Unknown" : formatBytes(sizeBytes)) },
+    {
+      title: "Size",
+      cell: ({ sizeBytes }) => (sizeBytes === undefined ? "Unknown" : formatBytes(sizeBytes)),
+    },
     { title: "History", cell: (snapshot) => historyOf(snapshot, listing) },
   ];
   if (listing.snapshots.some(({ repository }) => repository)) {
@@ -43,7 +46,8 @@ export function Snapshots({ volume }: { volume: ClusterVolume }) {
   const latest = volume.backup?.snapshotId;
   // The first backup creates the repository.
   const query = useQuery(
-async (options): Promise<Listing> => latest ? await api.control.listVolumeSnapshots({ volume: reference }, options) : NO_SNAPSHOTS,
+    async (options): Promise<Listing> =>
+      latest ? await api.control.listVolumeSnapshots({ volume: reference }, options) : NO_SNAPSHOTS,
     [reference],
     { version: latest },
   );
@@ -51,7 +55,7 @@ async (options): Promise<Listing> => latest ? await api.control.listVolumeSnapsh
     <Loaded query={query}>
       {(listing) => (
         <>
-<Notices tone="warning" messages={listing.warnings} />
+          <Notices tone="warning" messages={listing.warnings} />
           <Table
             rows={listing.snapshots.toReversed()}
             columns={columnsOf(listing)}

@@ -60,6 +60,7 @@ export function VolumePage({ id }: { id: string }) {
   const gap = gapOf(volume, coverage);
   const isClone = cluster.stacks.list.some(({ spec }) => spec?.name === stack && spec.cloneOrigin);
   const policy = isClone || (gap && !own) ? undefined : effectivePolicy(own, coverage?.policy);
+  const repository = policy?.repository ?? volume.backup?.manualRepositories[0];
 
   const actions = !runningOperation(volume) && (
     <>
@@ -105,11 +106,14 @@ export function VolumePage({ id }: { id: string }) {
         <Property name="Last backup">
           <Time value={volume.backup?.succeededAt} />
         </Property>
+        <Property name="Last check">
+          <Time value={volume.backup?.check?.checkedAt} />
+        </Property>
         <Property name="Backup schedule">
           {policy?.schedule && <code>{policy.schedule}</code>}
         </Property>
         {gap && <Property name="Not covered">{gap}</Property>}
-        <Property name="Repository">{policy?.repository?.location}</Property>
+        <Property name="Repository">{repository?.location}</Property>
         <Property name="Retention">
           <Tags
             values={Object.entries(policy?.keep ?? {}).map(([rule, count]) => `${rule}: ${count}`)}
@@ -118,7 +122,7 @@ export function VolumePage({ id }: { id: string }) {
       </Properties>
       {canManage(stack) && (
         <Card title="Backups">
-          {policy ? (
+          {repository ? (
             <Snapshots volume={volume} />
           ) : (
             <Empty icon={ArchiveIcon} title="No backup policy">
