@@ -54,10 +54,7 @@ fn project_returns_without_its_source_tree() {
     on_host(m1, "rm -r /srv/t");
     ctl(m1, "stack restore t --force");
     expect(m1, "t_web", "/d/f /d/db/f /f /c/f", &"saved".repeat(4));
-    assert_eq!(
-        on_host(m1, &format!("rm -rf /srv/t/.shoal-* /srv/t/data/.shoal-*; {describe}")),
-        saved
-    );
+    assert_eq!(on_host(m1, describe), saved);
 
     on_host(m1, "mkdir /srv/secret");
     m1.must(&["exec", "t_web", "sh", "-c", "mv /d/db /d/old; ln -s /srv/secret /d/db"]);

@@ -72,12 +72,15 @@ impl Volumes {
         let staged = self.staging_dir(operation, name);
         let create = || {
             self.check_replaceable(name, target)?;
-            self.discard_external(&staged)?;
             let data = staged.join(DATA_DIR);
+            view::unmount(&data)?;
             fs::create_dir_all(&data)?;
             fs::write(self.operation_dir(operation).join(OWNER), node.to_string())?;
             let work = format!("{RESTORE_DIR_PREFIX}{operation}-{:x}", stable_hash(name));
-            let swap = Swap::create(target, &work)?;
+            let swap = match Journal::read(&staged)?.map(|journal| journal.swap) {
+                Some(swap) if swap.target == target && swap.start_over().is_ok() => swap,
+                _ => self.discard_external(&staged).and_then(|()| Swap::create(target, &work))?,
+            };
             let (operation, name) = (operation.to_owned(), name.to_owned());
             let journal = Journal { operation, name, swap, progress: Progress::Staged };
             journal.write(&staged)?;

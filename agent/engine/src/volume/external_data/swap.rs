@@ -17,6 +17,7 @@ use shoal_files::{Metadata, SafeDir, XattrPolicy, XattrReader, kind, remove_at, 
 use shoal_proto::volume::{RESTORE_DIR_PREFIX, SINGLE_FILE};
 
 const NEW: &str = "new";
+const DISCARDED: &str = "discarded";
 const REPLACED: &str = "replaced";
 
 /// A replacement of one path. Both paths are resolved.
@@ -46,6 +47,15 @@ impl Swap {
         }
         mkdirat(open(&work)?, NEW, Mode::from_raw_mode(0o755))?;
         Ok(Self { target: target.to_owned(), work })
+    }
+
+    /// Replaces the new data with an empty directory.
+    pub(super) fn start_over(&self) -> io::Result<()> {
+        let work = open(&self.work)?;
+        renameat(&work, NEW, &work, DISCARDED)?;
+        // NFS cannot delete a dump that is still open.
+        let _ = remove_at(&work, DISCARDED.as_ref());
+        Ok(mkdirat(&work, NEW, Mode::from_raw_mode(0o755))?)
     }
 
     /// Opens the directory for the new data.
@@ -101,6 +111,7 @@ impl Swap {
     pub(super) fn discard(&self) -> io::Result<()> {
         let Ok(work) = open(&self.work) else { return Ok(()) };
         remove_at(&work, NEW.as_ref())?;
+        remove_at(&work, DISCARDED.as_ref())?;
         let (parent, name) = split(&self.work);
         let _ = unlinkat(open(parent)?, name, AtFlags::REMOVEDIR);
         Ok(())

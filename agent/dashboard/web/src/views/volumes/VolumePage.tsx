@@ -64,7 +64,7 @@ export function VolumePage({ id }: { id: string }) {
 
   const actions = !runningOperation(volume) && (
     <>
-      {isAdmin() && !isHostPath(volume) && !volume.perNode && (
+      {isAdmin() && !isHostPath(volume) && !volume.storage && !volume.perNode && (
         <DialogButton icon={ArrowRightLeftIcon} dialog={<MoveVolumeDialog volume={volume} />}>
           Move
         </DialogButton>
@@ -91,7 +91,7 @@ export function VolumePage({ id }: { id: string }) {
       {volume.operation && <OperationNotice operation={volume.operation} />}
       <Notices tone="warning" messages={[volume.backup?.warning]} />
       <Properties>
-        <Property name="Node">
+        <Property name={volume.storage?.shared ? "Backed up by" : "Node"}>
           <NodeLink id={volume.nodeId} />
         </Property>
         <Property name="Used by">

@@ -22,6 +22,8 @@ fn read<const N: usize>(dir: &Path, files: [&str; N]) -> [String; N] {
 
 fn stage(target: &Path, files: &[&str]) -> Swap {
     let swap = Swap::create(target, &format!("{RESTORE_DIR_PREFIX}1")).unwrap();
+    write(&swap.work.join(NEW), &["extra"], "first attempt");
+    swap.start_over().unwrap();
     write(&swap.work.join(NEW), files, "new");
     swap
 }
