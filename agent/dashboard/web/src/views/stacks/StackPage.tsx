@@ -9,6 +9,7 @@ import { LinkButton } from "@/ui/Button";
 import { Card } from "@/ui/Card";
 import { DialogButton } from "@/ui/Dialog";
 import { NotFound, Page } from "@/ui/Page";
+import { Notice } from "@/ui/states";
 import { Tabs } from "@/ui/Tabs";
 import { Rollout } from "@/views/deploy/Rollout";
 import { EventTable } from "@/views/events/EventTable";
@@ -56,6 +57,12 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
   const overview = (
     <>
       <Rollout stack={stack} />
+      {stack.spec?.cloneOrigin && (
+        <Notice tone="info" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
+          It has its own data and inherits no ports, host names or backups. Its secrets may still
+          reach outside services.
+        </Notice>
+      )}
       <Drift stack={name} />
       <Card title="Services">
         <ServiceTable services={services} />
