@@ -58,7 +58,7 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
     <>
       <Rollout stack={stack} />
       {stack.spec?.cloneOrigin && (
-        <Notice tone="info" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
+        <Notice tone="neutral" title={`This stack is a clone of ${stack.spec.cloneOrigin.stack}`}>
           It has its own data and inherits no ports, host names or backups. Its secrets may still
           reach outside services.
         </Notice>
