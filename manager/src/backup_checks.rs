@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use shoal_core::store::{Changes, Object, Store};
 use shoal_core::volume_operation::backup::check::{self, Outcome};
-use shoal_proto::NodeId;
 use shoal_proto::api::time::system_time;
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{BackupSource, CheckRepositoryRequest};
@@ -22,16 +21,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after which a check fails, so that one node cannot hold up all other checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
-/// Checks one repository. `manager` is the local node.
+/// Checks one repository.
 pub(crate) async fn run(
     credentials: &Credentials,
     store: &Store,
-    manager: NodeId,
     source: &BackupSource,
     read_all: bool,
 ) -> Outcome {
     // Another sample would probably miss the damage that is already known.
     let read_all = read_all || !check::status(store, &source.volume).damage.is_empty();
+    let manager = credentials.current().identity().node;
     let call = async {
         let query = check::query(store, &check::sources(store, source)[0], manager);
         let (node, repository) =

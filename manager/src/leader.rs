@@ -10,8 +10,9 @@ use shoal_core::dispatch::liveness::Liveness;
 use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::raft_membership;
 use shoal_core::store::{Change, Notifier, Store};
+use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
-use shoal_proto::v1::{BackupRun, SavedState};
+use shoal_proto::v1::{BackupRun, BackupSource, SavedState};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -167,6 +168,11 @@ impl Environment for ManagerEnvironment {
 
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError> {
         crate::state_backups::save(&self.credentials, store, run).await
+    }
+
+    async fn check_backups(&self, name: &str) -> check::Outcome {
+        let source = BackupSource { volume: name.to_owned(), ..BackupSource::default() };
+        crate::backup_checks::run(&self.credentials, &self.raft.store(), &source, false).await
     }
 
     async fn notify(&self, notifier: &Notifier, batch: &Batch) -> Result<(), NotifyError> {

@@ -22,9 +22,8 @@ impl Api {
     ) -> Result<CheckRepositoryResponse, Status> {
         let (store, source) = (self.store().await?, request.source.unwrap_or_default());
         self.repository_query(&store, &check::sources(&store, &source)[0])?;
-        let (credentials, node) = (&self.shared.credentials, self.shared.node);
         let outcome =
-            backup_checks::run(credentials, &store, node, &source, request.read_all).await;
+            backup_checks::run(&self.shared.credentials, &store, &source, request.read_all).await;
         let damage = match &outcome {
             Outcome::Failed(error) => return Err(Status::failed_precondition(error)),
             Outcome::Checked(damage) => damage.clone(),

@@ -163,7 +163,7 @@ pub(super) async fn back_up(client: &mut Client, args: Backup) -> anyhow::Result
 }
 
 /// Prints the warnings of a volume's backup, and the snapshots that it has deleted.
-pub(crate) fn note_result(volume: &str, result: &BackupResult) {
+fn note_result(volume: &str, result: &BackupResult) {
     if !result.inconsistency.is_empty() {
         output::note(format_args!(
             "warning: {volume} was backed up while in use, so its snapshot may be inconsistent: {}; \

@@ -21,7 +21,7 @@ use shoal_proto::v1::{
 
 pub(crate) use begin::begin;
 pub use policy::PolicyError;
-pub(crate) use policy::{check_stack, has_policy, repositories_using, secret_users, secrets};
+pub(crate) use policy::{check_stack, repositories_using, secret_users, secrets};
 pub(crate) use schedule::BackupScheduler;
 
 pub(super) use history::record_result;

@@ -10,7 +10,7 @@ use shoal_proto::v1::{BackupCheck, BackupPolicy, BackupSource, ReadSnapshotsRequ
 use shoal_proto::volume::snapshot::CLUSTER_REPOSITORY;
 use shoal_proto::{Feature, NodeId};
 
-use super::{PolicyError, policy, run, snapshot_query};
+use super::{PolicyError, policy, snapshot_query};
 use crate::clock_random::Context;
 use crate::lookup;
 use crate::store::{Changes, Cluster, Node, Store, Volume};
@@ -74,7 +74,7 @@ pub fn repositories(store: &Store) -> Vec<Repository> {
         name,
         scheduled_by: policy.filter(is_scheduled),
     };
-    let has_state = |_: &&BackupPolicy| run::status(store).succeeded_at.is_some();
+    let has_state = |_: &&BackupPolicy| store.backup_runs().any(|one| one.run.saved.is_some());
     let cluster = policy::cluster_policy(store).filter(has_state);
     let mut all =
         Vec::from_iter(cluster.map(|own| new(CLUSTER_REPOSITORY.into(), Some(own.clone()))));
