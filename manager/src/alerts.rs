@@ -101,7 +101,9 @@ pub(crate) async fn send(
     notifier: &Notifier,
     batch: &Batch,
 ) -> Result<(), NotifyError> {
-    let sender = Sender::from_store(&raft.store());
+    let store = raft.store();
+    store.check_not_paused()?;
+    let sender = Sender::from_store(&store);
     match notifier.kind {
         NotifierKind::Email => Ok(email::send(&sender, notifier, batch).await?),
         _ => Ok(webhook::send(&sender, notifier, batch).await?),

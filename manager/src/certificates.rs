@@ -57,6 +57,10 @@ impl Loop for CertificateLoop {
         }
         let plan = certificates::reconcile(store, &mut now.context, &mut changes);
         for attempt in plan.due {
+            // An order would use the original cluster's account and rate limits.
+            if store.is_isolated() && matches!(attempt.source, Source::Acme(_)) {
+                continue;
+            }
             let tls = attempt.source.tls();
             let similar = self.running.iter().filter(|other| other.source.tls() == tls).count();
             if similar < MAX_ATTEMPTS && !self.running.contains(&attempt) {

@@ -10,6 +10,7 @@ mod driver;
 mod jobs;
 mod liveness;
 mod restores;
+mod recovery;
 mod rollouts;
 mod trace;
 
@@ -51,8 +52,9 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         always("control", Box::new(control::ControlLoop::new())),
         always("restores", Box::<restores::RestoreLoop>::default()),
-        always("rollouts", Box::new(rollouts::RolloutLoop::new(env))),
         run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
+        always("recovery", Box::new(recovery::RecoveryLoop)),
+start("rollouts", Box::new(rollouts::RolloutLoop::new(env)), Store::holds_tasks),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),

@@ -108,6 +108,20 @@ impl RaftService {
 
 /// Checks membership against this manager's replica of the store.
 impl Members for Raft {
+    /// Turns away the nodes of an isolated cluster's original, including those that joined after
+    /// the backup. Any other answer could make them stop their tasks or step down.
+    fn check_contact(&self, peer: &NodeIdentity) -> Result<(), Status> {
+        let store = self.store();
+        if store.is_isolated()
+            && (store.is_isolated_from(peer.node) || store.node(peer.node).is_none())
+        {
+            return Err(Status::unavailable(
+                "this manager was restored from a backup and has not been resumed",
+            ));
+        }
+        Ok(())
+    }
+
     fn check_node(&self, peer: &NodeIdentity) -> Result<(), Status> {
         let store = self.store();
         if store.node(peer.node).is_none() && is_removed(&store, peer.node) {

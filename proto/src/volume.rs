@@ -1,6 +1,7 @@
 //! The rules for copies of volumes on which the managers and the nodes must agree.
 
 pub mod copy_id;
+pub mod drill;
 pub mod node_copy;
 pub mod recovery_key;
 pub mod snapshot;

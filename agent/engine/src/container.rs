@@ -12,6 +12,7 @@ pub(crate) mod etc_files;
 pub(crate) mod health;
 pub(crate) mod hook;
 pub(crate) mod image_mounts;
+pub(crate) mod isolation;
 mod limits;
 mod log;
 mod mount_sources;

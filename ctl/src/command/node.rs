@@ -144,6 +144,9 @@ pub(crate) struct Update {
     /// Remove a node label
     #[arg(long, value_name = "NAME")]
     label_rm: Vec<String>,
+    /// Stop meeting the constraints of a lost node, which "ctl cluster resume" gave to this node
+    #[arg(long, value_name = "NODE")]
+    stand_in_rm: Vec<String>,
     /// Drain without a prompt even if services cannot move
     #[arg(short, long, requires = "availability")]
     force: bool,
@@ -198,6 +201,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 version: 0,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
+remove_stand_ins: update.stand_in_rm,
                 role: update.role.map(|role| match role {
                     Role::Worker => NodeRole::Worker.into(),
                     Role::Manager => NodeRole::Manager.into(),

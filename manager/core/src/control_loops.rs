@@ -51,6 +51,8 @@ pub struct Control {
     backups: BackupScheduler,
     /// Whether a payload version may have become unused.
     has_old_payloads: bool,
+    /// Whether the last run skipped the services, because a recovery held their tasks.
+    was_held: bool,
 }
 
 /// The result of one run of the control loops.
@@ -69,6 +71,7 @@ impl Control {
     pub fn new(store: &Store) -> Self {
         let mut control = Self {
             batch_limit: MAX_BATCH_SIZE,
+            was_held: false,
             allocator: Allocator::default(),
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
@@ -245,6 +248,10 @@ impl Control {
     /// changes fail to commit.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Pass {
         self.leader_state.observe(store, uptime);
+        let is_held = store.holds_tasks();
+        if std::mem::replace(&mut self.was_held, is_held) && !is_held {
+            self.resync(store);
+        }
         let mut view = View::new(store.clone(), self.batch_limit);
         // If the wall clock moved backward, the stored deadlines are no longer valid.
         let is_set_back = context.now < std::mem::replace(&mut self.ran_at, context.now);
@@ -258,6 +265,9 @@ impl Control {
         {
             self.waiting.remove(&id);
             let Some(service) = view.store.service(id).cloned() else { continue };
+            if is_held && !service.removing && !service.is_stopped() {
+                continue;
+            }
             self.stacks.extend(service.stack.filter(|_| service.is_stopped()));
             let mut changes = Changes::default();
             let wake_at = orchestrator::reconcile_service(
@@ -289,7 +299,7 @@ impl Control {
         self.allocator.run(&view.store, context, &mut changes);
         view.stage(changes);
         let mut changes = Changes::default();
-        let retry_at = self.scheduler.run(&view.store, context, &mut changes);
+        let retry_at = if is_held { None } else { self.scheduler.run(&view.store, context, &mut changes) };
         let placed = view.decided.len();
         view.stage(changes);
         let mut changes = Changes::default();
@@ -304,7 +314,7 @@ impl Control {
         let backup_at = self.backups.run(&view.store, context, &mut changes);
         view.stage(changes);
         let mut move_at = None;
-        if view.decided.is_empty() && self.services.is_empty() {
+        if !is_held && view.decided.is_empty() && self.services.is_empty() {
             let mut changes = Changes::default();
             move_at =
                 orchestrator::rebalance(&view.store, &mut self.leader_state, context, &mut changes);

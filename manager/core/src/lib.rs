@@ -29,6 +29,7 @@ pub mod orchestrator;
 mod payload_version;
 pub mod placement;
 pub mod raft_membership;
+pub mod recovery;
 pub mod revision;
 pub mod scheduler;
 pub mod secrets_configs;

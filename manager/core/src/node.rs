@@ -23,6 +23,7 @@ use crate::volume::unrecorded;
 pub use description::{ObservedError, check_description, check_name};
 pub use logs::has_log_owner;
 pub use overlay_address::allocate_overlay_addresses;
+pub(crate) use reclaim::joined_as;
 pub use reclaim::{ReclaimError, reclaim};
 pub use status::{
     Registration, heartbeat_timeout, mark_unknown, marked_down, marked_ready, record_changes,
@@ -127,6 +128,8 @@ pub struct NodeUpdate {
     pub add_labels: BTreeMap<String, String>,
     /// Labels to remove. Missing labels are ignored.
     pub remove_labels: Vec<String>,
+    /// Names of lost nodes for which the node no longer stands in. Other names are ignored.
+    pub remove_stand_ins: Vec<String>,
 }
 
 /// Records the changes for a node update.
@@ -174,6 +177,7 @@ pub fn update(
     for name in &update.remove_labels {
         new.spec.labels.remove(name);
     }
+    new.spec.stands_in_for.retain(|former| !update.remove_stand_ins.contains(&former.name));
     if new != *node {
         changes.update(context, new);
     }
@@ -200,7 +204,7 @@ pub fn remove(
 }
 
 /// Removes a node like [`remove`], but changes no volume record.
-fn remove_entry(
+pub(crate) fn remove_entry(
     store: &Store,
     node: &Node,
     force: bool,
@@ -224,15 +228,7 @@ fn remove_entry(
     if !force && status::may_run_fenced_tasks(store, node, context.now) {
         return Err(NodeError::Fenced { name });
     }
-    for task in store.node_tasks(node.id) {
-        // Keep finished tasks, so that the restart policy decides whether they run again.
-        let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
-        match has_ended && task.desired < TaskState::Shutdown {
-            true => changes
-                .update(context, Task { node: None, storage_superseded: true, ..(**task).clone() }),
-            false => changes.delete(&Object::Task(task.clone())),
-        }
-    }
+    release_tasks(store, node, context, changes);
     for container in store.containers().filter(|container| container.node == node.id) {
         changes.delete(&Object::Container(container.clone()));
     }
@@ -242,6 +238,19 @@ fn remove_entry(
     changes.delete(&Object::from(node.clone()));
     revoke_certificate(store, node, context, changes);
     Ok(())
+}
+
+/// Treats the tasks of a node as terminated.
+pub(crate) fn release_tasks(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
+    for task in store.node_tasks(node.id) {
+        // Keep finished tasks, so that the restart policy decides whether they run again.
+        let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
+        match has_ended && task.desired < TaskState::Shutdown {
+            true => changes
+                .update(context, Task { node: None, storage_superseded: true, ..(**task).clone() }),
+            false => changes.delete(&Object::Task(task.clone())),
+        }
+    }
 }
 
 /// Touches the cluster object to serialize manager membership changes. Concurrent changes then

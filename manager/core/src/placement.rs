@@ -6,7 +6,7 @@ mod constraint;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::{NodeState, PlacementStrategy, Platform, PullPolicy, TaskSpec};
+use shoal_proto::v1::{FormerNode, NodeState, PlacementStrategy, Platform, PullPolicy, TaskSpec};
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
 
@@ -73,11 +73,16 @@ impl PlacementRules {
         self.constraints.is_empty() && self.platforms.is_empty()
     }
 
-    /// Returns the first rule that `node` violates.
+    /// Returns the first rule that `node` violates. A node also meets the constraints that were
+    /// met by a lost node for which it stands in.
     #[must_use]
     pub fn violation(&self, node: &Node) -> Option<Violation> {
+        let suits = |former: &FormerNode| {
+            self.constraints.iter().all(|(rule, _)| rule.matches_former(former, node))
+        };
         let mut constraints = self.constraints.iter();
-        if let Some((_, text)) = constraints.find(|(rule, _)| !rule.matches(node)) {
+        if let Some((_, text)) = constraints.find(|(rule, _)| !rule.matches(node))
+            && !node.spec.stands_in_for.iter().any(suits) {
             return Some(Violation::Constraint(text.clone()));
         }
         if self.platforms.is_empty() {

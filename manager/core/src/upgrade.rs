@@ -61,7 +61,8 @@ pub enum VersionError {
 /// that lacks active features, or would ignore a security setting.
 pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), VersionError> {
     let cluster = cluster_protocol(store);
-    let needed = cluster.saturating_sub(u32::from(role == NodeRole::Worker));
+    let ignores_isolation = store.is_isolated() && !Feature::ClusterBackups.is_in(found);
+    let needed = cluster.saturating_sub(u32::from(role == NodeRole::Worker && !ignores_isolation));
     if found < needed {
         return Err(VersionError::TooOld { found, needed, role });
     }

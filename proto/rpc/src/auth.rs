@@ -21,6 +21,14 @@ use crate::method::{Method, Permission};
 /// A server's current view of the cluster's nodes. A certificate alone is not enough, because it
 /// stays valid after its node is demoted or removed.
 pub trait Members: Send + Sync {
+    /// Checks that the server may answer `peer` at all, whatever it asks for.
+    ///
+    /// # Errors
+    /// Returns the status with which to reject the request.
+    fn check_contact(&self, _peer: &NodeIdentity) -> Result<(), Status> {
+        Ok(())
+    }
+
     /// Checks that `peer` is still a node of the cluster.
     ///
     /// # Errors

@@ -43,6 +43,8 @@ pub struct NodeNetwork {
 #[derive(Default)]
 struct FabricState {
     cluster: Desired,
+    /// Whether no container may open a connection that leaves its network.
+    is_isolated: bool,
     /// `None` until the starting agent has recovered its standalone containers.
     local: Option<LocalNetwork>,
     /// Whether the node-local network has been used. It is then kept until the agent stops, because
@@ -116,7 +118,7 @@ impl NodeNetwork {
             .find(|address| *address != self.network.gateway && !used.contains(address))
     }
 
-    pub(crate) async fn set_cluster(&self, cluster: Desired) -> Result<ApplyReport, NetworkError> {
+    pub(crate) async fn set_cluster(&self, cluster: Desired, is_isolated: bool) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
         let networks = cluster.networks.iter().filter(|network| network.lan.is_none());
         let subnets = networks.flat_map(|network| {
@@ -124,7 +126,7 @@ impl NodeNetwork {
             [IpNet::V4(network.subnet)].into_iter().chain(ipv6)
         });
         *self.subnets.write() = subnets.collect();
-        parts.cluster = cluster;
+        (parts.cluster, parts.is_isolated) = (cluster, is_isolated);
         self.apply(&mut parts).await
     }
 
@@ -165,6 +167,10 @@ impl NodeNetwork {
             desired.containers.extend(local.containers.iter().cloned());
         }
         desired.services.extend(local.services.iter().cloned());
+        if parts.is_isolated {
+            // Containers still get their default routes, so published ports keep working.
+            desired.networks.iter_mut().for_each(|network| network.internal = true);
+        }
         parts.is_applied = false;
         let report = self.engine.apply(&desired).await?;
         parts.is_applied = true;

@@ -315,6 +315,13 @@ impl ContainerRouter {
         let Some(credentials) = self.credentials.borrow().clone() else {
             return Err(Status::unavailable("this node has no certificate yet"));
         };
+        if let Some(store) = self.role.running().map(|manager| manager.store())
+            && store.is_isolated_from(node)
+        {
+            return Err(Status::unavailable(
+                "the node belongs to the original cluster, which this restored copy does not contact",
+            ));
+        }
         let endpoint = node_endpoint(address, node, credentials.current().client_config());
         let mut channel = endpoint.map_err(&unreachable)?.connect().await.map_err(&unreachable)?;
         let (mut head, body) = request.into_parts();

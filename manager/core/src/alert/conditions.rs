@@ -76,9 +76,13 @@ pub(super) fn scan(
     interruptions: &Interruptions,
     now: SystemTime,
 ) -> BTreeMap<ProblemKey, Problem> {
+    if store.holds_tasks() {
+        return BTreeMap::new();
+    }
     let routes = Reports::new(store);
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
-    store.nodes().for_each(|node| scan.node(node, unreachable));
+    let nodes = store.nodes().filter(|node| !store.is_isolated_from(node.id));
+nodes.for_each(|node| scan.node(node, unreachable));
     scan.network_paths();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.service(service, &routes, interruptions);

@@ -159,10 +159,11 @@ impl Catalog {
                 {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
-                // Every peer carries the settings for encryption and cloud metadata.
+                // Every peer carries the settings for encryption, cloud metadata and isolation.
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
                     if old.state.encryption != new.state.encryption
-                        || old.state.spec != new.state.spec =>
+                        || old.state.spec != new.state.spec
+|| old.state.recovery != new.state.recovery =>
                 {
                     touched.extend(store.nodes().map(|node| Key::Node(node.id)));
                 }
@@ -509,6 +510,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         host_addresses: node.status.host_addresses.clone(),
         heartbeat_expired: is_down(node),
         encryption,
+        isolated: store.is_isolated(),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
     }
 }

@@ -87,7 +87,7 @@ pub fn reclaim(
 }
 
 /// Returns the name that a host asked for. If the name was taken, the node's ID has been appended.
-fn joined_as(node: &Node) -> &str {
+pub(crate) fn joined_as(node: &Node) -> &str {
     node.spec.name.strip_suffix(&format!("-{}", node.id)).unwrap_or(&node.spec.name)
 }
 

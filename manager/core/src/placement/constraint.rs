@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use shoal_proto::v1::{FormerNode, NodeRole};
 
 pub use contradiction::contradiction;
 
@@ -135,7 +136,7 @@ impl Subject {
         match self {
             Self::Id => Some(node.id.to_string()),
             Self::Hostname => Some(node.spec.name.clone()),
-            Self::Ip => address(node).map(|address| address.to_string()),
+            Self::Ip => address(&node.status.address).map(|address| address.to_string()),
             Self::Role => Some(node.spec.role().to_string()),
             Self::PlatformOs => Some(platform().os),
             Self::PlatformArch => Some(platform().architecture),
@@ -145,10 +146,9 @@ impl Subject {
     }
 }
 
-/// Returns the IP of the node's advertised address.
-fn address(node: &Node) -> Option<IpAddr> {
-    let text = &node.status.address;
-    let host = text.rsplit_once(':').map_or(text.as_str(), |(host, _)| host);
+/// Returns the IP of an advertised address.
+fn address(text: &str) -> Option<IpAddr> {
+    let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
     host.trim_matches(['[', ']']).parse().or_else(|_| text.parse()).ok()
 }
 
@@ -236,6 +236,21 @@ impl Constraint {
     #[must_use]
     pub fn matches(&self, node: &Node) -> bool {
         self.holds(self.subject.value(node).as_deref())
+    }
+
+    /// Returns whether a lost node would satisfy the constraint on the platform of its `successor`.
+    pub(super) fn matches_former(&self, former: &FormerNode, successor: &Node) -> bool {
+        let value = match &self.subject {
+            Subject::Id => Some(former.id.clone()),
+            Subject::Hostname => Some(former.name.clone()),
+            Subject::Ip => address(&former.address).map(|address| address.to_string()),
+            Subject::Role if former.manager => Some(NodeRole::Manager.to_string()),
+            Subject::Role => Some(NodeRole::Worker.to_string()),
+            Subject::PlatformOs | Subject::PlatformArch => self.subject.value(successor),
+            Subject::Label(name) => former.labels.get(name).cloned(),
+            Subject::EngineLabel(name) => former.engine_labels.get(name).cloned(),
+        };
+        self.holds(value.as_deref())
     }
 
     /// Evaluates the constraint against an attribute value.

@@ -173,13 +173,15 @@ impl Store {
     /// Returns the node of the host that has, or once had, the given node ID.
     #[must_use]
     pub fn host(&self, id: &str) -> Option<&Arc<Node>> {
-        let successor = || self.node(*self.volume_index.successors.get(id)?.get_min()?);
-        self.node(id.parse().ok()?).or_else(successor)
+        // During a drill, a node exists beside its successor.
+        let successor = self.volume_index.successors.get(id).and_then(|all| all.get_min());
+        self.node(successor.copied().or_else(|| id.parse().ok())?)
     }
 
-    /// Returns a node that has not reported its volumes since the cluster was restored.
+    /// Returns a node that has not reported its volumes since the cluster was restored. An isolated
+    /// cluster expects no reports.
     #[must_use]
     pub fn unreported_node(&self) -> Option<&Arc<Node>> {
-        self.node(*self.volume_index.outdated.get_min()?)
+        self.node(*self.volume_index.outdated.get_min()?).filter(|_| !self.is_isolated())
     }
 }

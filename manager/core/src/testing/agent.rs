@@ -116,7 +116,8 @@ impl Agent {
                     host_addresses: node.status.host_addresses.clone(),
                     heartbeat_expired: node.status.state() == NodeState::Down,
                     encryption: crate::encryption::peer(store, node),
-                    block_cloud_metadata: crate::settings::Settings::from_store(store)
+                    isolated: store.is_isolated(),
+block_cloud_metadata: crate::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     overlay_address: v1::Node::from(&**node).overlay_address,
                 })

@@ -32,6 +32,7 @@ impl<S> PeerAuth<S> {
 
     fn authenticate(&self, request: &Request<Body>) -> Result<Principal, Status> {
         let peer = NodeIdentity::of_peer(request.extensions(), &self.cluster)?;
+        peer.iter().try_for_each(|peer| self.members.check_contact(peer))?;
         let Some(user) = forwarded_user(request.headers()) else {
             return Ok(peer.map_or(Principal::Anonymous, Principal::Node));
         };

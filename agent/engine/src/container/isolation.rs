@@ -1,0 +1,110 @@
+//! Keeps the containers of a drill off the host's network and off storage that the original cluster
+//! may use (decision 0096). The firewall confines their other traffic.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use shoal_proto::spec::volume;
+use shoal_proto::v1::{ContainerSpec, Mount, MountType, Peer};
+use shoal_proto::volume::{SINGLE_FILE, drill};
+
+use super::StartError;
+use crate::node::Node;
+
+const HOST_NETWORK: &str = "host";
+
+/// Returns whether the managers ask for isolation. Every peer carries the cluster's setting.
+pub(crate) fn is_requested(peers: &BTreeMap<String, Peer>) -> bool {
+    peers.values().next().is_some_and(|peer| peer.isolated)
+}
+
+/// Returns whether this node belongs to an isolated cluster.
+pub(crate) fn is_active(node: &Node) -> bool {
+    is_requested(&node.peers.borrow())
+}
+
+/// Isolates a task's container if the node is isolated. Returns the targets of the changed mounts.
+pub(crate) fn apply(node: &Node, spec: &mut ContainerSpec) -> Vec<String> {
+    let mut changed = Vec::new();
+    if !is_active(node) {
+        return changed;
+    }
+    if spec.network_mode == HOST_NETWORK {
+        "none".clone_into(&mut spec.network_mode);
+    }
+    for mount in &mut spec.mounts {
+        if let Some(replacement) = replacement(node, mount) {
+            changed.push(mount.target.clone());
+            *mount = replacement;
+        }
+    }
+    changed
+}
+
+/// Refuses a container that would escape the isolation. A task can create such a container through
+/// the Docker socket.
+pub(super) fn check(node: &Node, spec: &ContainerSpec) -> Result<(), StartError> {
+    if !is_active(node) {
+        return Ok(());
+    }
+    let what = match spec.mounts.iter().find(|mount| may_be_shared(node, mount)) {
+        Some(mount) => &mount.source,
+        None if spec.network_mode == HOST_NETWORK => "the host's network",
+        None => return Ok(()),
+    };
+    Err(StartError::Setup(format!(
+        "cannot use {what}: a restored cluster allows no host network, shared storage or writable \
+         host path until \"ctl cluster resume\""
+    )))
+}
+
+/// Returns whether a mount could change, or connect to, storage of the original cluster.
+fn may_be_shared(node: &Node, mount: &Mount) -> bool {
+    match mount.r#type() {
+        MountType::Bind => !mount.read_only && is_data_path(mount),
+        MountType::Volume => {
+            let declared = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
+            let existing = node.volumes.source(&mount.source).ok();
+            declared.into_iter().chain(existing).any(|source| !source.is_private())
+        }
+        MountType::Tmpfs | MountType::Image => false,
+    }
+}
+
+/// Returns whether a bind mount's source holds data, unlike `/proc` or the Docker socket.
+fn is_data_path(mount: &Mount) -> bool {
+    Mount { disposable: false, shared_storage: false, ..mount.clone() }.is_node_local()
+}
+
+fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
+    let local = |source: String, subpath: &str| Mount {
+        r#type: MountType::Volume.into(),
+        source,
+        subpath: subpath.to_owned(),
+        target: mount.target.clone(),
+        read_only: mount.read_only,
+        no_copy: mount.no_copy || mount.r#type() == MountType::Bind,
+        create_host_path: !subpath.is_empty(),
+        ..Mount::default()
+    };
+    if mount.r#type() != MountType::Bind || !is_data_path(mount) {
+        return may_be_shared(node, mount)
+            .then(|| local(drill::substitute(&mount.source), &mount.subpath));
+    }
+    let path: PathBuf = Path::new(&mount.source).components().collect();
+    // The leader has restored the backup of the path, or of a directory above it.
+    for root in path.ancestors() {
+        let name = drill::substitute(root.to_str()?);
+        let dir = node.volumes.path(&name);
+        if dir.join(SINGLE_FILE).is_file() {
+            return Some(local(name, SINGLE_FILE));
+        }
+        if dir.exists() {
+            return Some(local(name, path.strip_prefix(root).ok()?.to_str()?));
+        }
+    }
+    match path.exists() && (mount.read_only || !path.is_dir()) {
+        true => Some(Mount { read_only: true, ..mount.clone() }),
+        false => Some(local(drill::substitute(path.to_str()?), "")),
+    }
+}

@@ -1,0 +1,124 @@
+//! Takes a cluster from a backup to a drill or back into service (decision 0096).
+//!
+//! [`begin`] marks the state before a manager first runs it. The operator's choice becomes a
+//! [`plan`], which [`start`] stores and [`advance`] carries out. Every plan starts from the nodes
+//! and copies that the backup names, so nothing that a drill wrote is current after a resume.
+
+mod plan;
+mod steps;
+mod volumes;
+
+use shoal_proto::NodeId;
+use shoal_proto::v1::{
+    ClusterRecovery, ClusterState, FormerNode, NodeRole, NodeState, RecoveredVolume, RecoveryMode,
+    RecoveryStep,
+};
+
+pub use plan::{RecoveryError, plan};
+pub use steps::advance;
+pub use volumes::{choose_snapshot, snapshot_query};
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Conflict, Observation, Store};
+
+/// Turns the state of a backup into a new cluster instance. `origin` has the mode and describes the
+/// backup, and `edit` makes further changes to the cluster's settings.
+///
+/// # Errors
+///
+/// Returns an error if the store rejects the changes.
+pub fn begin(
+    store: &mut Store,
+    origin: ClusterRecovery,
+    edit: impl FnOnce(&mut ClusterState),
+    context: &mut Context<'_>,
+) -> Result<(), Conflict> {
+    let Some(mut cluster) = store.cluster().map(|cluster| (**cluster).clone()) else {
+        return Ok(());
+    };
+    let nodes = store.nodes().map(|node| FormerNode {
+        id: node.id.to_string(),
+        name: node.spec.name.clone(),
+        address: node.status.address.clone(),
+        manager: node.spec.role() == NodeRole::Manager,
+        labels: node.spec.labels.clone(),
+        engine_labels: node.description.labels.clone(),
+        successor_id: String::new(),
+    });
+    let volumes = store.volumes().map(|volume| RecoveredVolume {
+        id: volume.id.to_string(),
+        name: volume.name.clone(),
+        former_node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
+        former_copy_id: if volume.is_unwritten() { String::new() } else { volume.copy_id.clone() },
+        snapshot_id: volume.backup.snapshot_id.clone(),
+        ..RecoveredVolume::default()
+    });
+    let recovery = ClusterRecovery {
+        instance: NodeId::from_random(context.bits()).to_string(),
+        former_instance: store.instance().to_owned(),
+        nodes: nodes.collect(),
+        volumes: volumes.collect(),
+        ..origin
+    };
+    let mut changes = Changes::default();
+    disconnect_former_nodes(store, &recovery, &mut changes);
+    cluster.state.recovery = Some(recovery);
+    edit(&mut cluster.state);
+    changes.update(context, cluster);
+    store.apply(store.version() + 1, changes.into_vec()).map(drop)
+}
+
+/// Stores a [`plan`], which the leader then carries out.
+pub fn start(store: &Store, plan: ClusterRecovery, context: &Context<'_>, changes: &mut Changes) {
+    disconnect_former_nodes(store, &plan, changes);
+    match plan.step() {
+        RecoveryStep::Unspecified => steps::finish(store, plan, context, changes),
+        _ => save(store, plan, context, changes),
+    }
+}
+
+/// Erases the addresses of an isolated cluster's former nodes, so that no part of the cluster can
+/// contact them. A node that reconnects after a resume reports its address again.
+fn disconnect_former_nodes(store: &Store, recovery: &ClusterRecovery, changes: &mut Changes) {
+    let former = recovery.nodes.iter().filter_map(|former| store.node(former.id.parse().ok()?));
+    for node in former.filter(|_| recovery.is_isolated()) {
+        let mut status = node.status.clone();
+        status.set_state(NodeState::Down);
+        status.message = "has not connected since the cluster was restored".to_owned();
+        status.address.clear();
+        status.host_addresses.clear();
+        status.unschedulable_reason = None;
+        changes.observe(node.id, Observation::Status(status));
+    }
+}
+
+fn save(store: &Store, recovery: ClusterRecovery, context: &Context<'_>, changes: &mut Changes) {
+    if let Some(cluster) = store.cluster() {
+        let mut new = (**cluster).clone();
+        new.state.recovery = Some(recovery);
+        changes.update(context, new);
+    }
+}
+
+/// Returns what a restore on `node` would discard with the cluster, or `None` if that is nothing
+/// but an empty cluster or an isolated copy.
+#[must_use]
+pub fn contents(store: &Store, node: NodeId) -> Option<&'static str> {
+    if store.nodes().any(|other| other.id != node && !store.is_isolated_from(other.id)) {
+        return Some("other nodes");
+    }
+    if store.recovery().is_some_and(|one| matches!(one.mode(), RecoveryMode::Held | RecoveryMode::Drill)) {
+        return None;
+    }
+    let has_key = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some());
+    [
+        (store.services().next().is_some() || store.stacks().next().is_some(), "services"),
+        (store.payloads().next().is_some(), "secrets or configs"),
+        (has_key, "a recovery key"),
+    ]
+    .into_iter()
+    .find_map(|(exists, what)| exists.then_some(what))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,265 @@
+//! Chooses and restores the snapshots of a recovery. Each volume is restored by itself, so that a
+//! damaged backup keeps only its own services waiting.
+
+use std::sync::Arc;
+
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{
+    BackupJob, BackupPolicy, ClusterRecovery, ReadSnapshotsRequest, RecoveredVolume,
+    RecoveredVolumeState as State, RecoveryMode, VolumeSnapshot, VolumeState,
+};
+use shoal_proto::volume::drill;
+
+use crate::clock_random::Context;
+use crate::store::{Changes, Node, Object, Store, Volume};
+use crate::text::{MAX_TEXT_LEN, truncate};
+use crate::volume::ready_node;
+use crate::volume_operation::backup::policy::{self, PolicyError};
+use crate::volume_operation::restore::{self, Fill};
+
+/// Maximum number of volumes that are restored at a time.
+const MAX_RESTORES: usize = 4;
+
+pub(super) fn record<'a>(store: &'a Store, entry: &RecoveredVolume) -> Option<&'a Arc<Volume>> {
+    store.volume(entry.id.parse().ok()?)
+}
+
+/// Returns the node that receives the volume.
+pub(super) fn successor<'a>(
+    store: &'a Store,
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+) -> Option<&'a Arc<Node>> {
+    // The volume's node may have been removed before the backup.
+    let former = recovery.node(&entry.former_node_id).into_iter().chain(&recovery.nodes);
+    former.filter_map(|former| store.node(former.successor_id.parse().ok()?)).next()
+}
+
+/// Returns whether the original cluster may see the volume's storage, so that a drill must not.
+pub(super) fn needs_substitute(volume: &Volume) -> bool {
+    volume.is_path() || volume.storage.shared || !volume.storage.options.is_empty()
+}
+
+/// Returns the record with the copy that was current at the time of the backup.
+fn original(recovery: &ClusterRecovery, entry: &RecoveredVolume, volume: &Volume) -> Volume {
+    let mut original = volume.clone();
+    if !entry.former_copy_id.is_empty() {
+        original.node = entry.former_node_id.parse().ok();
+        original.copy_id.clone_from(&entry.former_copy_id);
+        original.state = VolumeState::Ready;
+        original.stale_copies.retain(|stale| stale.node_id != entry.former_node_id);
+        if let Some(former) = recovery.node(&entry.former_node_id) {
+            original.node_name.clone_from(&former.name);
+        }
+    }
+    original
+}
+
+fn restore_policy(store: &Store, volume: &Volume) -> Result<BackupPolicy, PolicyError> {
+    policy::for_restore(store, &volume.name, Some(volume), None)
+}
+
+/// Returns the node that lists a pending volume's snapshots and its request, or `None` if the
+/// volume has no repository.
+#[must_use]
+pub fn snapshot_query(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    entry: &RecoveredVolume,
+) -> Option<(Arc<Node>, ReadSnapshotsRequest)> {
+    let volume = original(recovery, entry, record(store, entry)?);
+    let repository = restore_policy(store, &volume).ok()?.repository?;
+    let secrets = Some(policy::secrets(store, &repository));
+    let request = ReadSnapshotsRequest { location: repository.location, secrets };
+    Some((Arc::clone(successor(store, recovery, entry)?), request))
+}
+
+/// Chooses the newest snapshot of the original cluster for a pending volume, or the snapshot of the
+/// backup that the operator has chosen. `snapshots` are ordered from old to new.
+pub fn choose_snapshot(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    entry: &mut RecoveredVolume,
+    snapshots: &[VolumeSnapshot],
+) {
+    let Some(volume) = record(store, entry) else { return };
+    let newest = |wanted: &dyn Fn(&VolumeSnapshot) -> bool| snapshots.iter().rfind(|one| wanted(one));
+    let limit = recovery.backup_at.as_ref().map(system_time).filter(|_| recovery.point_in_time);
+    let is_in_time = |one: &VolumeSnapshot| limit.is_none() || one.created_at.as_ref().map(system_time) <= limit;
+    let chosen = newest(&|one| recovery.point_in_time && one.run_id == recovery.backup)
+        .or_else(|| newest(&|one| one.instance == recovery.former_instance && is_in_time(one)))
+        .or_else(|| newest(&|one| !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)))
+        // Release 0.1 records no owner.
+        .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
+    let is_excluded = policy::declared(store, &volume.source).is_some_and(|(_, own)| own.disabled);
+    let is_drill = recovery.mode() == RecoveryMode::Drill;
+    let (state, message) = match chosen {
+        _ if is_excluded => (State::Empty, "it is excluded from backups"),
+        Some(one) if one.inconsistent => (State::Pending, "the files were in use during the backup"),
+        Some(_) => (State::Pending, ""),
+        None if volume.services().next().is_none() => (State::Unspecified, "unused, and has no backup"),
+        None if !entry.snapshot_id.is_empty() => (State::Failed, "its repository lacks the snapshot"),
+        None if is_drill || volume.per_node => (State::Empty, "it has no backup"),
+        None => (State::Failed, "it has no backup"),
+    };
+    if let Some(chosen) = chosen {
+        (entry.snapshot_id, entry.snapshot_at) = (chosen.id.clone(), chosen.created_at);
+    }
+    entry.set_state(state);
+    message.clone_into(&mut entry.message);
+}
+
+/// Returns whether another record has the volume's name on `node`.
+fn is_taken(store: &Store, volume: &Volume, node: &Node) -> bool {
+    store.volume_on(&volume.name, node.id).is_some_and(|other| other.id != volume.id)
+}
+
+/// Points one record at the copy from which the plan starts: the original's copy, or none. A copy
+/// that a drill has made becomes stale. Returns whether nothing was left to do.
+pub(super) fn revert(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> bool {
+    for entry in recovery.volumes.iter().filter(|entry| entry.state() != State::Unspecified) {
+        let Some(old) = record(store, entry) else { continue };
+        // An operation ends by itself when its node is down or it is from an earlier epoch.
+        let Ok(mut new) = old.idle(store) else { return false };
+        let heir = recovery.node(&entry.former_node_id).map_or("", |node| &node.successor_id);
+        let heir = ready_node(store, heir).filter(|node| !is_taken(store, old, node));
+        match (entry.state(), heir) {
+            (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
+            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(|_| old.per_node) {
+                Some(node) => new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset),
+                None => new.detach(VolumeState::Reset, context),
+            },
+            (State::Kept, Some(node)) => {
+                new = original(recovery, entry, &new);
+                (new.node, new.node_name) = (Some(node.id), node.spec.name.clone());
+            }
+            _ => {
+                new = original(recovery, entry, &new);
+                if let Some(node) = old.node.and_then(|id| store.node(id)) {
+                    new.add_stale(node, &old.copy_id);
+                }
+            }
+        }
+        if (new.node, &new.copy_id) != (old.node, &old.copy_id) {
+            changes.update(context, new);
+            return false;
+        }
+    }
+    true
+}
+
+/// Records the result of one restore, or starts one. Returns whether all have ended.
+pub(super) fn restore(
+    store: &Store,
+    recovery: &mut ClusterRecovery,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) -> bool {
+    let with_state = |state| recovery.volumes.iter().enumerate().filter(move |(_, one)| one.state() == state);
+    let running = with_state(State::Restoring).count();
+    let ended = with_state(State::Restoring)
+        .find_map(|(index, entry)| Some((index, restore::outcome(store, &entry.operation_id)?)));
+    // Records of the same name compete for one place on their successor.
+    let next = with_state(State::Pending).find(|(_, entry)| {
+        running < MAX_RESTORES && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
+    });
+    let (index, entry) = match (ended, next) {
+        (Some((index, result)), _) => {
+            let mut entry = recovery.volumes[index].clone();
+            match result {
+                Ok(()) => complete(store, recovery, &mut entry, context, changes),
+                Err(error) => fail(&mut entry, &error.to_string()),
+            }
+            (index, entry)
+        }
+        (None, Some((index, entry))) => {
+            let mut entry = entry.clone();
+            begin(store, recovery, &mut entry, context, changes);
+            (index, entry)
+        }
+        (None, None) => return running == 0,
+    };
+    recovery.volumes[index] = entry;
+    false
+}
+
+fn fail(entry: &mut RecoveredVolume, reason: &str) {
+    entry.set_state(State::Failed);
+    entry.message = truncate(reason, MAX_TEXT_LEN);
+}
+
+fn begin(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    entry: &mut RecoveredVolume,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    let Some(old) = record(store, entry) else { return entry.set_state(State::Unspecified) };
+    let Some(node) = successor(store, recovery, entry) else {
+        return fail(entry, "the node that was to receive it has been removed");
+    };
+    if is_taken(store, old, node) {
+        let (name, former) = (&node.spec.name, &old.node_name);
+        fail(entry, &format!("the copy of {former} is not restored, because {name} has another"));
+        // No task waits for a global service's data on a lost node.
+        if old.per_node || old.storage.backup_only {
+            entry.set_state(State::Unspecified);
+        }
+        return;
+    }
+    let policy = match restore_policy(store, old) {
+        Ok(policy) => policy,
+        Err(error) => return fail(entry, &error.to_string()),
+    };
+    let mut volume = (**old).clone();
+    if recovery.mode() == RecoveryMode::Drill && needs_substitute(old) {
+        let name = drill::substitute(&old.name);
+        let existing = store.volume_by_name(&name).map(|one| (**one).clone());
+        let substitute = existing.unwrap_or_else(|| Volume::new(&name, context));
+        volume = Volume { source: volume.source, users: volume.users, ..substitute };
+    }
+    let job = BackupJob {
+        accept_dump: policy.load.is_some(),
+        policy: Some(policy),
+        snapshot: entry.snapshot_id.clone(),
+        ..BackupJob::default()
+    };
+    match restore::fill(store, vec![Fill { volume, job, node: Some(node.id) }], context, changes) {
+        Ok(id) => {
+            entry.operation_id = id;
+            entry.set_state(State::Restoring);
+        }
+        Err(error) => fail(entry, &error.to_string()),
+    }
+}
+
+/// Marks a volume as restored. The node mounts a substitute by its name, so the substitute's record
+/// is deleted, and the original's record only brings the tasks to that node.
+fn complete(
+    store: &Store,
+    recovery: &ClusterRecovery,
+    entry: &mut RecoveredVolume,
+    context: &mut Context<'_>,
+    changes: &mut Changes,
+) {
+    entry.set_state(State::Restored);
+    let Some(substitute) = store.volume_by_name(&drill::substitute(&entry.name)) else { return };
+    changes.delete(&Object::Volume(Arc::clone(substitute)));
+    if recovery.mode() == RecoveryMode::Drill
+        && let Some((old, node)) = record(store, entry).zip(successor(store, recovery, entry))
+    {
+        entry.message = format!("into the local volume {}", substitute.name);
+        if !old.storage.shared {
+            let mut new = (**old).clone();
+            let state = if old.is_path() { VolumeState::Ready } else { VolumeState::Reset };
+            new.relocate(node, old.next_copy_id(node, context), state);
+            changes.update(context, new);
+        }
+    }
+}
