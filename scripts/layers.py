@@ -22,7 +22,7 @@ LAYERS = {
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"
     " stack_clone view watch"
-    " < access dispatch stack_restore stack_rollout",
+    " < access dispatch recovery stack_restore stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"

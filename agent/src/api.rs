@@ -2,12 +2,14 @@
 
 mod auth;
 mod detached_call;
+mod restore;
 mod route;
 mod unlock;
 mod user_api;
 
 pub(crate) use auth::local_user;
 pub(crate) use detached_call::DetachedCalls;
+pub(crate) use restore::RestoreApi;
 pub(crate) use route::Router;
 pub(crate) use unlock::{LockApi, UnlockAttempt};
 pub(crate) use user_api::UserApi;

@@ -74,7 +74,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "TOKEN", env = "SHOAL_JOIN_TOKEN", hide_env_values = true)]
     token: Option<String>,
 
-    /// Create a cluster from a backup written by "ctl cluster backup" (first start only)
+    /// Create a cluster from a backup written by "ctl cluster backup" (first start only). Its services
+    /// start at once; for a drill, use "ctl cluster restore"
     #[arg(long, value_name = "FILE", conflicts_with = "join")]
     restore: Option<PathBuf>,
 

@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{LockApi, Router, UnlockAttempt, UserApi};
+use crate::api::{LockApi, RestoreApi, Router, UnlockAttempt, UserApi};
 use crate::cluster::address;
 use crate::cluster::managers::Managers;
 use crate::cluster::membership::{self, LoadOutcome, Membership, MembershipReconciler, NodeDir};
@@ -48,7 +48,14 @@ const INGRESS_DIR: &str = "ingress";
 /// Time allowed for open connections to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
+/// What the process does once the agent has stopped.
+pub(crate) enum Exit {
+    Stop,
+    /// Start again, as the manager of a restored cluster.
+    Restart,
+}
+
+pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     check_root()?;
     // Check before locking, which writes to the directory.
     data_version::check(&config.data_dir)?;
@@ -101,9 +108,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
     node.images.set_peers(image_p2p::PeerClient::new(&node.leader_client, credentials.clone()));
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
+    let restart = CancellationToken::new();
+    let restore = RestoreApi::new(node.clone(), role.clone(), NodeDir::new(&config.data_dir), restart.clone());
     let usage = UsageMonitor::open(standalone.clone());
     let stats = StatsApi { usage: usage.clone(), node: node.clone() };
-    let apis = server::Apis { builds, images, containers, volumes, blobs, lock, stats };
+    let apis = server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats };
     let handlers = apis.into_handlers().await;
     let router = Router::new(
         handlers.clone(),
@@ -180,6 +189,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         result = &mut nodes => result.map_err(anyhow::Error::from),
         failed = part => failed.map(|never| match never {}),
         () = terminated => Ok(()),
+        () = restart.cancelled() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
     stop.cancel();
@@ -203,7 +213,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<()> {
         close(&config, &node, &tasks, &standalone).await;
     }
     node.log_shipper.shutdown().await;
-    result
+    result.map(|()| if restart.is_cancelled() { Exit::Restart } else { Exit::Stop })
 }
 
 fn manager_payload(role: RoleHandle) -> PayloadLookup {

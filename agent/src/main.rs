@@ -10,13 +10,15 @@ mod metrics;
 mod server;
 mod session;
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser};
 use shoal_deploy::upload::trial;
 
 use config::{Arguments, hide_secret_args};
+use daemon::Exit;
 use host::logging;
 
 /// How long an unused blocking thread is kept. Periodic jobs use the idle threads in rotation, so a
@@ -75,10 +77,17 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         .build()?;
     runtime.spawn(host::heap::keep_trimmed());
     let result = match ends_containers {
-        true => runtime.block_on(daemon::end_containers(&config)),
+        true => runtime.block_on(daemon::end_containers(&config)).map(|()| Exit::Stop),
         false => runtime.block_on(daemon::run(config)),
     };
     // Do not wait for blocking work such as unpacking a large image.
     runtime.shutdown_background();
-    result
+    match result? {
+        Exit::Stop => Ok(()),
+        // The process ID stays the same, so this works with and without a service manager.
+        Exit::Restart => {
+            let error = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
+            Err(anyhow::Error::from(error).context("cannot restart; start the agent to complete the restore"))
+        }
+    }
 }

@@ -29,6 +29,7 @@ use shoal_manager::ca::Credentials;
 use shoal_proto::v1::builds_server::BuildsServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
+use shoal_proto::v1::cluster_restore_server::ClusterRestoreServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::projects_server::ProjectsServer;
 use shoal_proto::v1::state_backups_server::StateBackupsServer;
@@ -50,7 +51,7 @@ use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
 use tower::{Service, ServiceExt};
 
 use self::connection_limits::UnauthenticatedConns;
-use crate::api::{DetachedCalls, LockApi, UserApi, local_user};
+use crate::api::{DetachedCalls, LockApi, RestoreApi, UserApi, local_user};
 use crate::cluster::managers::Managers;
 use crate::cluster::role::{Role, RoleHandle};
 use crate::distribution::image_p2p::BlobServer;
@@ -124,6 +125,7 @@ pub(crate) struct Apis {
     pub(crate) volumes: VolumesApi,
     pub(crate) blobs: BlobServer,
     pub(crate) lock: LockApi,
+    pub(crate) restore: RestoreApi,
     pub(crate) stats: StatsApi,
 }
 
@@ -145,6 +147,7 @@ impl Apis {
             )
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
+.add_service(ClusterRestoreServer::new(self.restore))
             .add_service(StatsServer::new(self.stats))
             .add_service(ProjectsServer::new(ProjectService::default()))
             .add_service(self.blobs)

@@ -18,6 +18,7 @@ pub(crate) mod networks;
 mod nodes;
 mod paging;
 mod restore_point;
+mod recovery;
 mod rollout;
 mod run_state;
 mod secrets_configs;

@@ -1,10 +1,13 @@
 //! Backup file format: the whole store with a checksum. A backup contains the root CA key and all
 //! secrets. If autolock is enabled, it is encrypted with the unlock key.
 
+use std::time::SystemTime;
+
+use shoal_core::clock_random::Context;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use shoal_core::store::Store;
-use shoal_proto::v1::StoreSnapshot;
+use shoal_proto::v1::{ClusterRecovery, ClusterState, StoreSnapshot};
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
 
 use crate::ca::ClusterCa;
@@ -102,6 +105,21 @@ impl Backup {
         let ca = ca.map_err(|error| BackupError::Content(error.to_string()))?;
         Ok(Self { store, ca })
     }
+
+    /// Makes the state that of a new, paused instance. See [`shoal_core::recovery::begin`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the state is inconsistent.
+    pub fn begin_recovery(
+        &mut self,
+        origin: ClusterRecovery,
+        edit: impl FnOnce(&mut ClusterState),
+    ) -> Result<(), BackupError> {
+        let mut context = Context { now: SystemTime::now(), random: &mut crate::random::bits };
+        shoal_core::recovery::begin(&mut self.store, origin, edit, &mut context)
+            .map_err(|error| BackupError::Content(error.to_string()))
+    }
 }
 
 fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
@@ -133,10 +151,7 @@ fn decode(file: &[u8], key: Option<&UnlockKey>) -> Result<Store, BackupError> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::SystemTime;
-
     use shoal_core::store::{Change, Cluster, Meta};
-    use shoal_proto::v1::ClusterState;
 
     use super::*;
 

@@ -8,6 +8,7 @@ mod clone_from_backup;
 mod docker_builds;
 mod docker_compose;
 mod docker_swarm;
+mod drills;
 mod encryption_faults;
 mod gateways;
 mod grpcurl;

@@ -48,6 +48,7 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
             "BackupRuns",
             "Alerts",
             "Ingress",
+            "Recovery",
             "Secrets",
             "Configs",
             "Stacks",
@@ -70,7 +71,8 @@ fn expected(service: &str, server: Peer, client: Peer, claims_user: bool) -> Out
         "Alerts" | "BackupPolicies" | "Tokens" | "Ingress" | "Secrets" | "Configs" | "Stacks" => {
             client == Peer::Manager
         }
-        "Lock" | "Projects" => false,
+        "Recovery" => client == Peer::Manager,
+"ClusterRestore" | "Lock" | "Projects" => false,
         _ => panic!("state here who may call the service {service}"),
     };
     if is_allowed { Outcome::Allowed } else { Outcome::Denied }

@@ -11,5 +11,6 @@ mod lifecycle;
 pub(crate) mod moves;
 mod node_loss;
 pub(crate) mod project;
+mod recovery;
 mod replicas;
 mod snapshots;

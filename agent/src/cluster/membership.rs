@@ -53,6 +53,9 @@ pub(crate) enum LoadOutcome {
 /// Returns the node's identity. On the first start, creates, restores or joins a cluster.
 pub(crate) async fn establish(config: &Config, address: &str) -> anyhow::Result<Identity> {
     let dir = NodeDir::new(&config.data_dir);
+    if dir.staged_restore_file().exists() {
+        return bootstrap::restore_staged(config, &dir, address);
+    }
     if !Identity::exists(&config.data_dir) {
         if let Some(file) = &config.restore {
             return bootstrap::restore(config, &dir, file, address);

@@ -3,6 +3,8 @@
 mod backup;
 mod ca;
 mod encryption;
+pub(super) mod recovery;
+mod restore;
 
 use std::process::ExitCode;
 
@@ -37,6 +39,18 @@ pub(crate) enum Command {
     UnlockKey(UnlockKey),
     /// Back up the cluster state to a file; restore it with "agent --restore FILE"
     Backup(backup::Backup),
+    /// Restore a cluster on this empty host. Nothing runs until "resume" or "drill"
+    Restore(restore::Restore),
+    /// Put a restored cluster into service, in place of the original
+    ///
+    /// Restores the newest data of all volumes, and starts the services, backups and notifiers.
+    /// Former nodes that do not answer are removed, and this host takes over their constraints.
+    Resume(recovery::Resume),
+    /// Rehearse a recovery in a restored cluster, without affecting the original
+    ///
+    /// Restores the volumes and starts the services without outbound traffic or shared storage.
+    /// Backups, notifiers, log shipping and certificate orders stay paused.
+    Drill(recovery::Options),
 }
 
 #[derive(Debug, Args)]
@@ -140,6 +154,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::UnlockKey(command) => unlock_key(client, command).await?,
         Command::Backup(command) => backup::run(client, &command).await?,
+Command::Restore(command) => restore::run(client, command).await?,
+Command::Resume(command) => recovery::resume(client, command).await?,
+Command::Drill(options) => recovery::drill(client, &options).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -25,7 +25,8 @@ pub(super) async fn run(client: &Client, args: &Status) -> anyhow::Result<ExitCo
         "json" => output::document(&output::api(&status))?,
         _ => print(&status)?,
     }
-    Ok(if status.alerts.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_paused = status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused());
+    Ok(if status.alerts.is_empty() && !is_paused { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn describe_versions(versions: &ClusterVersions) -> String {
@@ -58,6 +59,9 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
             format!("{} of {total} failing; see \"ctl notify ls\"", total.saturating_sub(healthy))
         }
     };
+    if let Some(recovery) = status.recovery.as_ref().filter(|recovery| recovery.is_paused()) {
+        output::line(format!("Recovery:  {}", super::cluster::recovery::describe(recovery)))?;
+    }
     output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
     output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
     let stopped = match status.stopped_services {

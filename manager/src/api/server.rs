@@ -44,6 +44,7 @@ services! {
     configs_server::ConfigsServer,
     control_server::ControlServer,
     ingress_server::IngressServer,
+    recovery_server::RecoveryServer,
     stacks_server::StacksServer,
     secrets_server::SecretsServer,
     tokens_server::TokensServer,

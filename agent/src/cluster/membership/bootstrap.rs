@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail};
 use shoal_core::node::raft_id;
 use shoal_core::settings::{CERTIFICATE_VALIDITY, Settings};
-use shoal_manager::backup::Backup;
+use shoal_manager::backup::{self, Backup};
 use shoal_manager::ca::{ClusterCa, RootCa};
 use shoal_manager::keys;
 use shoal_manager::raft::BootstrapMode;
 use shoal_manager::{Bootstrap, BootstrapNode};
 use shoal_proto::NodeId;
-use shoal_proto::v1::NodeRole;
+use shoal_proto::v1::{ClusterRecovery, NodeRole, RecoveryMode};
 
 use super::NodeDir;
 use crate::config::Config;
@@ -79,9 +79,47 @@ pub(super) fn restore(
     file: &Path,
     address: &str,
 ) -> anyhow::Result<Identity> {
+    if file.is_dir() || file.to_string_lossy().starts_with("s3:") {
+        bail!(
+            "--restore needs a backup file; for a repository, start the agent without it and run \
+             \"ctl cluster restore\""
+        );
+    }
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let backup = Backup::open(&bytes, config.unlock_key.as_ref())
+    let mut backup = Backup::open(&bytes, config.unlock_key.as_ref())
         .with_context(|| format!("cannot restore {}", file.display()))?;
+    let origin = ClusterRecovery { mode: RecoveryMode::Unconfirmed.into(), ..Default::default() };
+    backup.begin_recovery(origin, |_| {})?;
+    tracing::warn!(
+        "backups and notifiers are paused; run \"ctl cluster resume\" if this cluster replaces the \
+         original, or \"ctl cluster drill\" to rehearse"
+    );
+    install(config, dir, &backup, &backup::encode(&backup.store), address)
+}
+
+/// Replaces this node's cluster with the state that `ctl cluster restore` has staged. An interrupted
+/// attempt is repeated at the next start.
+pub(super) fn restore_staged(config: &Config, dir: &NodeDir, address: &str) -> anyhow::Result<Identity> {
+    let file = dir.staged_restore_file();
+    let failed = || format!("cannot restore {}", file.display());
+    let bytes = std::fs::read(&file).with_context(failed)?;
+    let backup = Backup::open(&bytes, None).with_context(failed)?;
+    dir.clear()?;
+    let identity = install(config, dir, &backup, &bytes, address)?;
+    std::fs::remove_file(&file).with_context(failed)?;
+    // A file that returned after a power failure would replace the cluster again.
+    std::fs::File::open(&config.data_dir)?.sync_all().with_context(failed)?;
+    Ok(identity)
+}
+
+/// Writes the state of a manager that starts from `backup`, which is encoded as `bytes`.
+fn install(
+    config: &Config,
+    dir: &NodeDir,
+    backup: &Backup,
+    bytes: &[u8],
+    address: &str,
+) -> anyhow::Result<Identity> {
     let identity = Identity {
         node: NodeId::from_random(random_bits()?),
         cluster: backup.ca.cluster().to_owned(),
@@ -90,7 +128,7 @@ pub(super) fn restore(
     // Use a random Raft ID, because managers of the old cluster may come back and contact this one.
     let raft_id = raft_id(random_bits()?);
     write_manager_state(dir, &backup.ca, identity.node, &[address.to_owned()], validity, raft_id)?;
-    dir.write_bytes("restore", &bytes)?;
+    dir.write_bytes("restore", bytes)?;
     identity.save(&config.data_dir)?;
     Ok(identity)
 }

@@ -42,6 +42,17 @@ impl NodeDir {
         self.path.join("restore")
     }
 
+    /// Returns the file with the state that replaces this node's cluster at the next start.
+    pub(crate) fn staged_restore_file(&self) -> PathBuf {
+        self.data_dir.join("staged-restore")
+    }
+
+    /// Deletes the node's keys, certificates and cluster state.
+    pub(crate) fn clear(&self) -> anyhow::Result<()> {
+        let dirs = [self.path.clone(), self.raft_dir(), self.ca_dir()];
+        dirs.iter().try_for_each(|dir| ignore_missing(fs::remove_dir_all(dir)))
+    }
+
     pub(crate) fn has_certificate(&self) -> bool {
         self.path.join("node.pem").exists()
     }

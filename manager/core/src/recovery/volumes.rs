@@ -31,8 +31,8 @@ pub(super) fn successor<'a>(
     entry: &RecoveredVolume,
 ) -> Option<&'a Arc<Node>> {
     // The volume's node may have been removed before the backup.
-    let former = recovery.node(&entry.former_node_id).into_iter().chain(&recovery.nodes);
-    former.filter_map(|former| store.node(former.successor_id.parse().ok()?)).next()
+    let mut former = recovery.node(&entry.former_node_id).into_iter().chain(&recovery.nodes);
+    former.find_map(|former| store.node(former.successor_id.parse().ok()?))
 }
 
 /// Returns whether the original cluster may see the volume's storage, so that a drill must not.
@@ -91,7 +91,7 @@ pub fn choose_snapshot(
         .or_else(|| newest(&|one| !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)))
         // Release 0.1 records no owner.
         .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
-    let is_excluded = policy::declared(store, &volume.source).is_some_and(|(_, own)| own.disabled);
+    let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let (state, message) = match chosen {
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
@@ -128,9 +128,10 @@ pub(super) fn revert(
         let Ok(mut new) = old.idle(store) else { return false };
         let heir = recovery.node(&entry.former_node_id).map_or("", |node| &node.successor_id);
         let heir = ready_node(store, heir).filter(|node| !is_taken(store, old, node));
+        let stays = |node: &&Arc<Node>| old.per_node || (old.is_path() && node.is_connected());
         match (entry.state(), heir) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
-            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(|_| old.per_node) {
+            (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(stays) {
                 Some(node) => new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset),
                 None => new.detach(VolumeState::Reset, context),
             },
@@ -221,11 +222,10 @@ fn begin(
     if recovery.mode() == RecoveryMode::Drill && needs_substitute(old) {
         let name = drill::substitute(&old.name);
         let existing = store.volume_by_name(&name).map(|one| (**one).clone());
-        let substitute = existing.unwrap_or_else(|| Volume::new(&name, context));
-        volume = Volume { source: volume.source, users: volume.users, ..substitute };
+        volume = existing.unwrap_or_else(|| Volume::new(&name, context));
     }
     let job = BackupJob {
-        accept_dump: policy.load.is_some(),
+        load_as: old.source.clone(),
         policy: Some(policy),
         snapshot: entry.snapshot_id.clone(),
         ..BackupJob::default()

@@ -16,6 +16,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.Blobs", BLOBS),
     ("shoal.v1.Builds", BUILDS),
     ("shoal.v1.StateBackups", STATE_BACKUPS),
+    ("shoal.v1.ClusterRestore", CLUSTER_RESTORE),
     ("shoal.v1.Configs", CONFIGS),
     ("shoal.v1.Containers", CONTAINERS),
     ("shoal.v1.Control", CONTROL),
@@ -26,6 +27,7 @@ pub(super) const SERVICES: &[(&str, &[Method])] = &[
     ("shoal.v1.NodeCa", NODE_CA),
     ("shoal.v1.Projects", PROJECTS),
     ("shoal.v1.Raft", RAFT),
+    ("shoal.v1.Recovery", RECOVERY),
     ("shoal.v1.Stacks", STACKS),
     ("shoal.v1.Secrets", SECRETS),
     ("shoal.v1.Stats", STATS),
@@ -84,6 +86,8 @@ const STATE_BACKUPS: &[Method] = &[
     rpc("ReadState", Permission::Manager, Local),
     rpc("RestoreImages", Permission::Manager, Local),
 ];
+
+const CLUSTER_RESTORE: &[Method] = &[rpc("RestoreCluster", LocalOperator, Local)];
 
 const CONFIGS: &[Method] = &[
     rpc("CreateConfig", Operator, Leader).deployer(),
@@ -259,6 +263,8 @@ const STACKS: &[Method] = &[
     rpc("ReleaseReservations", Operator, Leader),
     rpc("CloneStack", Operator, Leader),
 ];
+
+const RECOVERY: &[Method] = &[rpc("StartRecovery", Operator, Leader)];
 
 const RAFT: &[Method] = &[rpc("Step", Permission::Manager, Manager)];
 

@@ -1,0 +1,153 @@
+//! API for replacing an empty cluster with a backup. The state is staged in a file, from which the
+//! restarted agent creates the cluster.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use shoal_core::node::RESET_HINT;
+use shoal_core::recovery;
+use shoal_core::volume_operation::backup::{policy, restore_point};
+use shoal_engine::{Node, StateRepository};
+use shoal_manager::backup::{self, Backup, BackupError};
+use shoal_manager::keys::UnlockKey;
+use shoal_proto::v1::{
+    BackupSecrets, ClusterRecovery, RecoveryMode, RestoreClusterRequest, RestoreClusterResponse,
+    cluster_restore_server,
+};
+use shoal_proto::volume::recovery_key::{CLUSTER_REPOSITORY, RecoveryKey};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use crate::cluster::membership::NodeDir;
+use crate::cluster::role::{Role, RoleHandle};
+
+/// The gRPC service behind `ctl cluster restore`.
+pub(crate) struct RestoreApi {
+    node: Node,
+    role: RoleHandle,
+    dir: NodeDir,
+    restart: CancellationToken,
+    turn: Semaphore,
+}
+
+fn failed(error: impl Display) -> Status {
+    Status::failed_precondition(error.to_string())
+}
+
+fn invalid(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn held() -> ClusterRecovery {
+    ClusterRecovery { mode: RecoveryMode::Held.into(), ..ClusterRecovery::default() }
+}
+
+impl RestoreApi {
+    /// Creates the service, which cancels `restart` once it has staged a backup.
+    pub(crate) fn new(node: Node, role: RoleHandle, dir: NodeDir, restart: CancellationToken) -> Self {
+        Self { node, role, dir, restart, turn: Semaphore::new(1) }
+    }
+
+    /// Checks that replacing this node's cluster loses nothing.
+    async fn check_empty(&self) -> Result<(), Status> {
+        let contents = match self.role.current().await {
+            Role::Manager(manager) if manager.raft().is_leader() => recovery::contents(&manager.store(), self.node.id),
+            // Until it leads, a manager may not have applied its whole log.
+            Role::Manager(_) => Some("another leader, or none yet"),
+            Role::Worker | Role::Unknown => Some("other nodes"),
+            Role::Locked => Some("a locked state"),
+        };
+        contents.map_or(Ok(()), |contents| {
+            Err(failed(format!(
+                "this host belongs to a cluster that has {contents}; restore on an empty host, or \
+                 {RESET_HINT}"
+            )))
+        })
+    }
+
+    /// Reads the state from a repository, and loads its images into this node.
+    async fn read_repository(&self, request: RestoreClusterRequest) -> Result<(Backup, Vec<String>), Status> {
+        let location = request.location.trim_end_matches('/');
+        policy::check_location(location).map_err(invalid)?;
+        if location.starts_with('/') && !Path::new(location).exists() {
+            return Err(failed(format!("{location} does not exist on node {}", self.node.name)));
+        }
+        if request.key.is_empty() {
+            return Err(invalid(
+                "a repository needs its recovery key; pass --recovery-key-file or set SHOAL_RECOVERY_KEY",
+            ));
+        }
+        let key: RecoveryKey = request.key.parse().map_err(invalid)?;
+        let password = key.password(CLUSTER_REPOSITORY).into_bytes();
+        let secrets = BackupSecrets { password, credentials: request.credentials.clone() };
+        let own = format!("{location}/{CLUSTER_REPOSITORY}");
+        let repository = StateRepository::new(&self.node, &own, &secrets);
+        let all = repository.list().await.map_err(failed)?;
+        let (chosen, mut warnings) =
+            restore_point::select(&all, "", request.at, &request.backup, "").map_err(failed)?;
+        let file = repository.read_state(&chosen.snapshot_id).await.map_err(failed)?;
+        let mut backup = Backup::open(&file, None).map_err(failed)?;
+        repository.restore_images(&chosen.snapshot_id, &[]).await.map_err(failed)?;
+        if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
+            warnings.push(
+                "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \
+                 next restarts"
+                    .to_owned(),
+            );
+        }
+        let origin = ClusterRecovery {
+            backup: chosen.id.clone(),
+            backup_at: chosen.created_at,
+            point_in_time: request.at.is_some() || !request.backup.is_empty(),
+            ..held()
+        };
+        // The repository may have been moved, and its credentials rotated.
+        backup
+            .begin_recovery(origin, |state| policy::use_repository(state, location, secrets.credentials.clone(), &key))
+            .map_err(failed)?;
+        Ok((backup, warnings))
+    }
+}
+
+async fn read_file(request: &RestoreClusterRequest) -> Result<Backup, Status> {
+    if request.at.is_some() || !request.backup.is_empty() {
+        return Err(invalid("a file holds only one backup; --at and --backup need a repository"));
+    }
+    let error = |error: &dyn Display| failed(format!("cannot restore {}: {error}", request.location));
+    let file = tokio::fs::read(&request.location).await.map_err(|cause| error(&cause))?;
+    let key = request.key.parse::<UnlockKey>().ok();
+    let mut backup = Backup::open(&file, key.as_ref()).map_err(|cause| match cause {
+        BackupError::Sealed => error(&"it is encrypted; set SHOAL_UNLOCK_KEY to its unlock key"),
+        cause => error(&cause),
+    })?;
+    backup.begin_recovery(held(), |_| {}).map_err(failed)?;
+    Ok(backup)
+}
+
+#[tonic::async_trait]
+impl cluster_restore_server::ClusterRestore for RestoreApi {
+    async fn restore_cluster(
+        &self,
+        request: Request<RestoreClusterRequest>,
+    ) -> Result<Response<RestoreClusterResponse>, Status> {
+        let request = request.into_inner();
+        let turn = self.turn.try_acquire();
+        let turn = turn.map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
+        self.check_empty().await?;
+        let path = Path::new(&request.location);
+        let (backup, warnings) = match path.is_absolute() && path.is_file() {
+            true => (read_file(&request).await?, Vec::new()),
+            false => self.read_repository(request).await?,
+        };
+        // Loading the images may have taken long.
+        self.check_empty().await?;
+        let file = self.dir.staged_restore_file();
+        shoal_files::atomic::write(&file, backup::encode_plain(&backup.store))
+            .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
+        tracing::info!("restarting as the manager of the restored cluster");
+        turn.forget();
+        self.restart.cancel();
+        Ok(Response::new(RestoreClusterResponse { recovery: backup.store.recovery().cloned(), warnings }))
+    }
+}

@@ -1,0 +1,171 @@
+//! Implements `ctl cluster resume` and `ctl cluster drill`. The leader does the work, so both
+//! continue after Ctrl-C, and running them again waits again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use shoal_proto::v1::alerts_client::AlertsClient;
+use shoal_proto::v1::recovery_client::RecoveryClient;
+use shoal_proto::v1::{
+    ClusterRecovery, GetClusterStatusRequest, GetClusterStatusResponse, RecoveredVolume,
+    RecoveredVolumeState as State, RecoveryMode, StartRecoveryRequest,
+};
+use tonic::Status;
+
+use crate::client::Client;
+use crate::ui::{output, time};
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long to wait for services that neither start nor raise an alert.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Exit without waiting for the volumes and services
+    #[arg(short, long)]
+    detach: bool,
+    /// Continue even if a volume's repository is unreadable, or a manager of the original answers
+    #[arg(short, long)]
+    force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Resume {
+    #[command(flatten)]
+    options: Options,
+    /// Wait for this former node and its data instead of removing it. Running workers are always kept
+    #[arg(long, value_name = "NODE")]
+    keep_node: Vec<String>,
+    /// After a drill, keep what it has written to named volumes instead of restoring them again
+    #[arg(long)]
+    keep_drill_data: bool,
+}
+
+pub(super) async fn resume(client: &Client, args: Resume) -> anyhow::Result<()> {
+    let request = StartRecoveryRequest {
+        mode: RecoveryMode::Resume.into(),
+        keep_nodes: args.keep_node,
+        force: args.options.force,
+        keep_drill_data: args.keep_drill_data,
+    };
+    start(client, request, &args.options).await
+}
+
+pub(super) async fn drill(client: &Client, options: &Options) -> anyhow::Result<()> {
+    let mode = RecoveryMode::Drill.into();
+    start(client, StartRecoveryRequest { mode, force: options.force, ..Default::default() }, options).await
+}
+
+pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, Status> {
+    let mut alerts = AlertsClient::new(client.transport());
+    Ok(alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
+}
+
+/// Describes the state of a restored cluster and the next step.
+pub(crate) fn describe(recovery: &ClusterRecovery) -> &'static str {
+    match recovery.mode() {
+        _ if recovery.is_starting() => "the volumes are being restored; no task starts until then",
+        RecoveryMode::Unspecified | RecoveryMode::Held => {
+            "restored from a backup, and nothing runs; run \"ctl cluster resume\" or \"ctl cluster drill\""
+        }
+        RecoveryMode::Unconfirmed => {
+            "restored from a backup, with backups and notifiers paused; run \"ctl cluster resume\" or \
+             \"ctl cluster drill\""
+        }
+        RecoveryMode::Drill => {
+            "this is a drill: outbound traffic, backups and notifiers are off until \"ctl cluster resume\""
+        }
+        RecoveryMode::Resume => "the cluster is resumed, with its backups and notifiers",
+    }
+}
+
+async fn start(client: &Client, request: StartRecoveryRequest, options: &Options) -> anyhow::Result<()> {
+    let before = status(client).await?.recovery.unwrap_or_default();
+    let discards_drill = before.mode() == RecoveryMode::Drill && !request.keep_drill_data;
+    let response = RecoveryClient::new(client.transport()).start_recovery(request).await?;
+    let mut recovery = response.into_inner().recovery.unwrap_or_default();
+    if recovery.is_starting() && recovery.mode() == RecoveryMode::Resume && before.mode != recovery.mode {
+        if discards_drill {
+            output::line("Ending the drill. Its data becomes stale copies; its deploys and settings remain")?;
+        }
+        for node in &recovery.nodes {
+            output::line(match node.successor_id.as_str() {
+                "" => format!(
+                    "Keeping node {}. If it does not reconnect, restart its agent with --join and this host's address",
+                    node.name
+                ),
+                _ => format!("Replacing lost node {}", node.name),
+            })?;
+        }
+    }
+    if recovery.is_starting() && !options.detach {
+        recovery = wait_for_volumes(client).await?;
+        let failed = recovery.volumes.iter().filter(|volume| volume.state() == State::Failed);
+        let failed: Vec<&str> = failed.map(|volume| volume.name.as_str()).collect();
+        ensure!(
+            failed.is_empty(),
+            "the cluster has started, but services wait for the data of {}; repeat this command to \
+             retry, or use \"ctl volume restore\", \"ctl volume adopt\" or \"ctl volume reset\"",
+            failed.join(", ")
+        );
+        wait_for_services(client).await?;
+    }
+    output::line(output::capitalized(describe(&recovery)))
+}
+
+async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
+    let mut shown = BTreeMap::new();
+    loop {
+        let recovery = status(client).await?.recovery.unwrap_or_default();
+        for volume in &recovery.volumes {
+            if shown.insert(volume.id.clone(), volume.state) != Some(volume.state) {
+                progress(volume).into_iter().try_for_each(output::line)?;
+            }
+        }
+        if !recovery.is_starting() {
+            return Ok(recovery);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn progress(volume: &RecoveredVolume) -> Option<String> {
+    let RecoveredVolume { name, message, snapshot_id, .. } = volume;
+    let age = time::ago(volume.snapshot_at.as_ref()).to_lowercase();
+    let text = match volume.state() {
+        State::Pending => return None,
+        State::Unspecified if message.is_empty() => return None,
+        State::Restoring => return Some(format!("Restoring {name}")),
+        State::Unspecified => format!("Skipping {name}"),
+        State::Restored => format!("Restored {name} from snapshot {snapshot_id:.8} ({age})"),
+        State::Kept => format!("Keeping {name}"),
+        State::Empty => format!("Starting with an empty {name}"),
+        State::Failed => format!("Cannot restore {name}"),
+    };
+    Some(if message.is_empty() { text } else { format!("{text}: {message}") })
+}
+
+async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
+    output::line("Starting the services")?;
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        let status = status(client).await?;
+        let services = status.services.unwrap_or_default();
+        if services.healthy == services.total {
+            return Ok(());
+        }
+        let alerts = status.alerts.iter();
+        let mut alerts = alerts.filter(|alert| alert.subject.iter().any(|one| one.kind == "service")).peekable();
+        if alerts.peek().is_some() || Instant::now() > deadline {
+            alerts.for_each(|alert| output::note(output::capitalized(&alert.summary)));
+            bail!(
+                "the cluster has started, but only {} of {} services are healthy so far; see \"ctl status\"",
+                services.healthy,
+                services.total
+            );
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,80 @@
+//! Implements `ctl cluster restore`, which turns an empty host into the manager of a restored cluster.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use shoal_proto::Timestamp;
+use shoal_proto::v1::RestoreClusterRequest;
+use shoal_proto::v1::cluster_restore_client::ClusterRestoreClient;
+
+use super::recovery::{POLL_INTERVAL, status};
+use crate::client::Client;
+use crate::command::backup::{read_credentials, read_recovery_key};
+use crate::ui::{output, time};
+
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    /// Repository of the backup policy, or a file from "ctl cluster backup". An encrypted file needs
+    /// SHOAL_UNLOCK_KEY
+    #[arg(value_name = "REPOSITORY|FILE")]
+    location: String,
+    /// File with the recovery key, or "-" for STDIN [default: $SHOAL_RECOVERY_KEY]
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+    /// File with lines such as AWS_ACCESS_KEY_ID=VALUE [default: the AWS_* variables]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+    /// Restore the last backup before this time, such as 2025-03-01T12:00:00Z or 2h
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    at: Option<Timestamp>,
+    /// Restore the backup with this ID
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    backup: Option<String>,
+}
+
+pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
+    let path = Path::new(&args.location);
+    let unlock_key = std::env::var("SHOAL_UNLOCK_KEY").ok();
+    let key = match read_recovery_key(args.recovery_key_file.as_deref())? {
+        Some(key) if !path.is_file() => key.expose().to_owned(),
+        _ => unlock_key.unwrap_or_default(),
+    };
+    let (location, credentials) = match args.location.contains(':') && !path.exists() {
+        true => (args.location.clone(), read_credentials(args.credentials_file.as_deref())?),
+        false => (std::path::absolute(path)?.display().to_string(), Vec::new()),
+    };
+    let backup = args.backup.unwrap_or_default();
+    let request = RestoreClusterRequest { location, key, credentials, backup, at: args.at };
+    // Wait for an agent that has only just started. The restore reports any lasting problem.
+    let _ = status(client).await;
+    output::note("Reading the backup");
+    let mut restorer = ClusterRestoreClient::new(client.transport());
+    let response = restorer.restore_cluster(request).await?.into_inner();
+    output::warnings(&response.warnings);
+    let recovery = response.recovery.unwrap_or_default();
+    let restarted = async {
+        while !status(client).await.is_ok_and(|now| {
+            now.nodes.unwrap_or_default().healthy > 0
+                && now.recovery.is_some_and(|now| now.instance == recovery.instance)
+        }) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let restarted = tokio::time::timeout(RESTART_TIMEOUT, restarted).await.ok();
+    restarted.context("the agent has not started with the restored cluster; see its log")?;
+    let source = match &recovery.backup_at {
+        None => args.location,
+        at => format!("backup {} ({})", output::short(&recovery.backup, false), time::ago(at.as_ref()).to_lowercase()),
+    };
+    output::lines(&format!(
+        "\
+Restored the cluster from {source}. Nothing runs until you choose:
+
+    ctl cluster resume    # the original is gone: restore the volumes and start everything
+    ctl cluster drill     # rehearse, without outbound traffic, backups or notifications"
+    ))
+}

@@ -1,0 +1,120 @@
+//! The `Recovery` service. It gathers the facts for a plan, which the leader's loop carries out.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use shoal_core::recovery::{self, RecoveryError};
+use shoal_core::store::Store;
+use shoal_proto::v1::{
+    ClusterRecovery, FormerNode, RecoveredVolume, RecoveredVolumeState, RecoveryMode,
+    StartRecoveryRequest, StartRecoveryResponse, VolumeSnapshot, recovery_server,
+};
+use shoal_rpc::dial::node_endpoint;
+use tonic::{Request, Response, Status};
+
+use super::Api;
+
+/// Time within which a former node must complete a TLS handshake to count as running.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_PROBES: usize = 256;
+const MAX_CONCURRENT_LISTINGS: usize = 4;
+
+#[tonic::async_trait]
+impl recovery_server::Recovery for Api {
+    async fn start_recovery(
+        &self,
+        request: Request<StartRecoveryRequest>,
+    ) -> Result<Response<StartRecoveryResponse>, Status> {
+        let (request, store) = (request.into_inner(), self.store().await?);
+        let running = match request.mode() {
+            RecoveryMode::Resume if store.is_paused() => self.running_former_nodes(&store).await,
+            _ => BTreeSet::new(),
+        };
+        let plan = recovery::plan(&store, &request, &running).map_err(|error| match error {
+            RecoveryError::Mode | RecoveryError::UnknownNode(_) => Status::invalid_argument(error.to_string()),
+            _ => Status::failed_precondition(error.to_string()),
+        })?;
+        let Some(mut plan) = plan else {
+            return Ok(Response::new(StartRecoveryResponse { recovery: store.recovery().cloned() }));
+        };
+        self.choose_snapshots(&store, &mut plan, request.force).await?;
+        self.change(|current, context, changes| {
+            if current.recovery() != store.recovery() {
+                return Err(Status::aborted("another drill or resume has started; see \"ctl status\""));
+            }
+            recovery::start(current, plan.clone(), context, changes);
+            Ok(())
+        })
+        .await?;
+        Ok(Response::new(StartRecoveryResponse { recovery: Some(plan) }))
+    }
+}
+
+impl Api {
+    /// Returns the IDs of the former nodes that run but have not connected to this cluster.
+    async fn running_former_nodes(&self, store: &Store) -> BTreeSet<String> {
+        let nodes = store.recovery().map(|recovery| recovery.nodes.clone()).unwrap_or_default();
+        let probes = stream::iter(nodes).map(|former: FormerNode| async move {
+            let node = store.node(former.id.parse().ok()?).filter(|node| !node.is_connected())?;
+            let tls = self.shared.credentials.current().client_config();
+            let endpoint = node_endpoint(&former.address, node.id, tls).ok()?;
+            tokio::time::timeout(PROBE_TIMEOUT, endpoint.connect()).await.ok()?.ok()?;
+            Some(former.id)
+        });
+        let answers: Vec<_> = probes.buffer_unordered(MAX_CONCURRENT_PROBES).collect().await;
+        answers.into_iter().flatten().collect()
+    }
+
+    /// Chooses a snapshot for each pending volume. Without `force`, an unreadable repository is an
+    /// error, so that the operator can repair it before anything changes.
+    async fn choose_snapshots(
+        &self,
+        store: &Store,
+        plan: &mut ClusterRecovery,
+        force: bool,
+    ) -> Result<(), Status> {
+        let draft = &plan.clone();
+        let mut pending: Vec<_> = draft.volumes.iter().cloned().enumerate().collect();
+        pending.retain(|(_, entry)| entry.state() == RecoveredVolumeState::Pending);
+        let listings = stream::iter(pending).map(|(index, entry)| async move {
+            (index, self.snapshots_to_recover(store, draft, &entry).await)
+        });
+        let mut listings = listings.buffer_unordered(MAX_CONCURRENT_LISTINGS);
+        while let Some((index, listed)) = listings.next().await {
+            let entry = &mut plan.volumes[index];
+            match listed {
+                Ok(snapshots) => recovery::choose_snapshot(store, draft, entry, &snapshots),
+                Err(status) if force => {
+                    entry.set_state(RecoveredVolumeState::Failed);
+                    status.message().clone_into(&mut entry.message);
+                }
+                Err(status) => {
+                    return Err(Status::failed_precondition(format!(
+                        "cannot read the backups of {}: {}; nothing has changed, so try again, or \
+                         use --force to continue without this volume",
+                        entry.name,
+                        status.message()
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn snapshots_to_recover(
+        &self,
+        store: &Store,
+        plan: &ClusterRecovery,
+        entry: &RecoveredVolume,
+    ) -> Result<Vec<VolumeSnapshot>, Status> {
+        let Some((node, request)) = recovery::snapshot_query(store, plan, entry) else {
+            return Ok(Vec::new());
+        };
+        match self.read_snapshots(&node, request).await {
+            // The first backup creates the repository.
+Err(_) if entry.snapshot_id.is_empty() => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+}

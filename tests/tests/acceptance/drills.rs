@@ -1,0 +1,128 @@
+//! Rehearses a recovery beside a running cluster, and then replaces that cluster.
+
+use std::fs;
+use std::time::Duration;
+
+use shoal_tests::{Agent, HttpReceiver, TestCluster, serial_guard, skip, until};
+
+use crate::data_safety::backups::{assert_fails, ctl, deploy, in_volume};
+
+const COMPOSE: &str = "
+x-base: &base {image: busybox, command: sleep 1000, stop_grace_period: 0s}
+services:
+  db:
+    <<: *base
+    volumes: ['data:/data', 'cache:/cache']
+    deploy: {placement: {constraints: [node.role==worker]}}
+  web:
+    <<: *base
+    command: httpd -f -p 80 -h /up
+    ports: ['8080:80']
+    volumes: ['./up:/up', './conf:/conf:ro']
+    depends_on: [db]
+  probe: {<<: *base, network_mode: host}
+volumes: {data: {}, cache: {x-shoal-backup: false}}
+";
+
+fn shell(agent: &Agent, service: &str, script: &str) -> String {
+    agent.must(&["exec", service, "sh", "-c", script])
+}
+
+#[test]
+#[ignore = "runs restic many times"]
+fn drill_leaves_production_alone_and_resume_replaces_it() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(1, 1);
+    let (m1, outside, receiver) = (&cluster.managers[0], cluster.switch.host(8), HttpReceiver::default());
+    receiver.listen(&outside, 9000);
+    let url = format!("http://{}:9000", outside.address());
+    // All hosts see this directory, as they would a network filesystem.
+    let dir = m1.dir().display().to_string();
+    fs::create_dir(format!("{dir}/backups")).unwrap();
+    m1.file("conf", "setting");
+    ctl(m1, 0, &format!("stack deploy -f {} --monitor 0s app", m1.file("app.yml", COMPOSE)));
+    in_volume(m1, "echo old >f");
+    shell(m1, "app_web", "echo upload >/up/f");
+    ctl(m1, 0, "cluster update --autolock=true");
+    ctl(m1, 0, &format!("backup policy set {dir}/backups"));
+    in_volume(m1, "echo newest >f");
+    ctl(m1, 0, "volume backup app_data");
+    let key = m1.file("key", &ctl(m1, 0, "backup key").stdout);
+
+    let mut spare = Agent::on(cluster.switch.host(9), &["--name", "m1"]);
+    spare.restart();
+    assert_fails(&spare, &format!("cluster restore {dir}/backups"), "recovery key");
+    ctl(&spare, 0, &format!("cluster restore {dir}/backups --recovery-key-file {key}"));
+    assert!(ctl(&spare, 1, "status").stdout.contains("nothing runs"));
+    assert_fails(&spare, "cluster resume", "of the original cluster is running");
+    assert_ne!(spare.ctl(&["exec", "app_db", "true"]).code, 0);
+    assert_eq!(ctl(&spare, 0, "ps -q").stdout, "");
+
+    ctl(&spare, 0, "cluster drill");
+    assert_eq!(in_volume(&spare, "cat f; echo drill >f; wget -qO- web/f"), "newest\nupload\n");
+    assert_eq!(shell(&spare, "app_web", "cat /conf; echo drill >/up/f"), "setting");
+    let published = format!("http://{}:8080/f", spare.host.address());
+    assert_eq!(outside.run("curl", &["-sm5", &published]).trim(), "drill");
+    let call = format!("timeout 1 wget -qO- {url}/call; true");
+    for service in ["app_web", "app_probe"] {
+        shell(&spare, service, &call);
+    }
+    assert!(receiver.requests("/call").is_empty());
+    assert_fails(&spare, "backup run", "ctl cluster resume");
+    assert!(ctl(&spare, 1, "status").stdout.contains("Alerts:    none"));
+    assert_eq!(shell(m1, "app_web", "cat /up/f"), "upload\n");
+    assert_eq!(in_volume(m1, "cat f"), "newest\n");
+
+    cluster.workers[0].power_off();
+    cluster.managers[0].power_off();
+    fs::remove_dir_all(format!("{dir}/up")).unwrap();
+    fs::remove_file(format!("{dir}/conf")).unwrap();
+    ctl(&spare, 0, "cluster resume");
+    assert_eq!(in_volume(&spare, "cat f"), "newest\n");
+    assert_eq!(shell(&spare, "app_web", "cat /up/f /conf"), "upload\nsetting");
+    shell(&spare, "app_web", &call);
+    assert_eq!(receiver.requests("/call").len(), 1);
+    assert_eq!(ctl(&spare, 0, "node ls --format {{.Hostname}}").stdout, "m1\n");
+    ctl(&spare, 0, "backup run");
+    ctl(&spare, 0, "status");
+}
+
+#[test]
+#[ignore = "waits for a backup schedule"]
+fn restored_file_neither_replaces_snapshots_nor_sends_alerts() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let original = Agent::start();
+    original.import_busybox();
+    let dir = original.dir().display().to_string();
+    deploy(&original, &dir, "keep: {daily: 7}");
+    in_volume(&original, "echo production >f");
+    ctl(&original, 0, "volume backup app_data");
+    ctl(&original, 0, "notify add ops http://127.0.0.1:9000/hook");
+    deploy(&original, &dir, "keep: {daily: 7}, schedule: '* * * * *'");
+    let file = format!("{dir}/cluster.backup");
+    ctl(&original, 0, &format!("cluster backup {file}"));
+    deploy(&original, &dir, "keep: {daily: 7}");
+
+    let mut spare = Agent::on(shoal_tests::Host::new(), &["--name", "spare", "--restore", &file]);
+    let receiver = HttpReceiver::default();
+    receiver.listen(&spare.host, 9000);
+    spare.restart();
+    spare.import_busybox();
+    until("the old node is down", || spare.ctl(&["status"]), |it| it.stdout.contains("is down"));
+    ctl(&spare, 0, "volume restore app_data --force");
+    in_volume(&spare, "echo drill >f");
+    let snapshots = || ctl(&original, 0, "volume snapshots -q app_data").stdout;
+    let before = snapshots();
+    // The schedule is due once in this time.
+    std::thread::sleep(Duration::from_secs(65));
+    assert_eq!(snapshots(), before);
+    ctl(&spare, 0, "cluster drill");
+    assert_eq!(in_volume(&spare, "cat f"), "production\n");
+    assert!(receiver.requests("/hook").is_empty());
+}
