@@ -36,8 +36,8 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
         return;
     }
     let mut cluster = TestCluster::start(1, 1);
-    let (m1, outside, receiver) = (&cluster.managers[0], cluster.switch.host(8), HttpReceiver::default());
-    receiver.listen(&outside, 9000);
+    let (m1, outside) = (&cluster.managers[0], cluster.switch.host(8));
+    let _server = outside.start("python3", &["-m", "http.server", "9000"]);
     let url = format!("http://{}:9000", outside.address());
     // All hosts see this directory, as they would a network filesystem.
     let dir = m1.dir().display().to_string();
@@ -66,11 +66,10 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     assert_eq!(shell(&spare, "app_web", "cat /conf; echo drill >/up/f"), "setting");
     let published = format!("http://{}:8080/f", spare.host.address());
     assert_eq!(outside.run("curl", &["-sm5", &published]).trim(), "drill");
-    let call = format!("timeout 1 wget -qO- {url}/call; true");
+    let call = format!("timeout 1 wget -qO/dev/null {url} && echo reached; true");
     for service in ["app_web", "app_probe"] {
-        shell(&spare, service, &call);
+        assert_eq!(shell(&spare, service, &call), "");
     }
-    assert!(receiver.requests("/call").is_empty());
     assert_fails(&spare, "backup run", "ctl cluster resume");
     assert!(ctl(&spare, 1, "status").stdout.contains("Alerts:    none"));
     assert_eq!(shell(m1, "app_web", "cat /up/f"), "upload\n");
@@ -83,8 +82,7 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     ctl(&spare, 0, "cluster resume");
     assert_eq!(in_volume(&spare, "cat f"), "newest\n");
     assert_eq!(shell(&spare, "app_web", "cat /up/f /conf"), "upload\nsetting");
-    shell(&spare, "app_web", &call);
-    assert_eq!(receiver.requests("/call").len(), 1);
+    assert_eq!(shell(&spare, "app_web", &call), "reached\n");
     assert_eq!(ctl(&spare, 0, "node ls --format {{.Hostname}}").stdout, "m1\n");
     ctl(&spare, 0, "backup run");
     ctl(&spare, 0, "status");
