@@ -109,7 +109,12 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let blobs = image_p2p::BlobServer::new(node.images.clone());
     let lock = LockApi::new(role.clone(), attempts);
     let restart = CancellationToken::new();
-    let restore = RestoreApi::new(node.clone(), role.clone(), NodeDir::new(&config.data_dir), restart.clone());
+    let restore = RestoreApi::new(
+        node.clone(),
+        role.clone(),
+        NodeDir::new(&config.data_dir),
+        restart.clone(),
+    );
     let usage = UsageMonitor::open(standalone.clone());
     let stats = StatsApi { usage: usage.clone(), node: node.clone() };
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats };

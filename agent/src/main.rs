@@ -86,8 +86,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Exit::Stop => Ok(()),
         // The process ID stays the same, so this works with and without a service manager.
         Exit::Restart => {
-            let error = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
-            Err(anyhow::Error::from(error).context("cannot restart; start the agent to complete the restore"))
+            let error =
+                Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
+            Err(anyhow::Error::from(error)
+                .context("cannot restart; start the agent to complete the restore"))
         }
     }
 }

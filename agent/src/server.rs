@@ -27,9 +27,9 @@ use shoal_deploy::upload::ProjectService;
 use shoal_engine::{BuildsApi, ContainersApi, ImagesApi, StatsApi, VolumesApi};
 use shoal_manager::ca::Credentials;
 use shoal_proto::v1::builds_server::BuildsServer;
+use shoal_proto::v1::cluster_restore_server::ClusterRestoreServer;
 use shoal_proto::v1::containers_server::ContainersServer;
 use shoal_proto::v1::images_server::ImagesServer;
-use shoal_proto::v1::cluster_restore_server::ClusterRestoreServer;
 use shoal_proto::v1::lock_server::LockServer;
 use shoal_proto::v1::projects_server::ProjectsServer;
 use shoal_proto::v1::state_backups_server::StateBackupsServer;
@@ -147,7 +147,7 @@ impl Apis {
             )
             .add_service(VolumesServer::new(self.volumes))
             .add_service(LockServer::new(self.lock))
-.add_service(ClusterRestoreServer::new(self.restore))
+            .add_service(ClusterRestoreServer::new(self.restore))
             .add_service(StatsServer::new(self.stats))
             .add_service(ProjectsServer::new(ProjectService::default()))
             .add_service(self.blobs)

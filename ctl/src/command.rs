@@ -111,7 +111,8 @@ enum Command {
     Version(info::Version),
     /// Display information about the cluster and this node
     Info(inspect::FormatArgs),
-    /// Show cluster health and active alerts; exit with 1 if there are any
+    /// Show cluster health and active alerts; exit with 1 if there are any, or if a restored cluster
+    /// is not resumed
     Status(status::Status),
     /// Print the environment variables that point Docker clients at Shoal
     DockerEnv(docker_env::DockerEnv),

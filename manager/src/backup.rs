@@ -3,9 +3,9 @@
 
 use std::time::SystemTime;
 
-use shoal_core::clock_random::Context;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
+use shoal_core::clock_random::Context;
 use shoal_core::store::Store;
 use shoal_proto::v1::{ClusterRecovery, ClusterState, StoreSnapshot};
 use shoal_proto::{OLDEST_DATA_VERSION, PROTOCOL_VERSION};
@@ -70,7 +70,8 @@ pub fn repository_key(password: &[u8]) -> UnlockKey {
 }
 
 /// Serializes the store as a backup file that is encrypted with `key`, if any.
-pub(crate) fn encode_with(store: &Store, key: Option<UnlockKey>) -> Vec<u8> {
+#[must_use]
+pub fn encode_with(store: &Store, key: Option<UnlockKey>) -> Vec<u8> {
     let plain = store.snapshot().encode_to_vec();
     let (kind, body) = match key {
         None => (PLAINTEXT, plain),

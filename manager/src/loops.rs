@@ -9,8 +9,8 @@ mod control;
 mod driver;
 mod jobs;
 mod liveness;
-mod restores;
 mod recovery;
+mod restores;
 mod rollouts;
 mod trace;
 
@@ -54,7 +54,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
         always("restores", Box::<restores::RestoreLoop>::default()),
         run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("recovery", Box::new(recovery::RecoveryLoop)),
-start("rollouts", Box::new(rollouts::RolloutLoop::new(env)), Store::holds_tasks),
+        start("rollouts", Box::new(rollouts::RolloutLoop::new(env)), Store::holds_tasks),
         always("membership", Box::new(membership::MembershipLoop::new(env))),
         always("alerts", Box::new(alerts::AlertLoop::new(env))),
         run("backup_checks", Box::new(backup_checks::CheckLoop::new(env))),

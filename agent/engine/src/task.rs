@@ -160,7 +160,7 @@ impl Tasks {
             self.node.ingress.apply(ProxyUpdate::default()).await;
         }
         let is_isolated = crate::container::isolation::is_requested(self.assigned.peers());
-let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
+        let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
             Ok(report) => {
                 for error in report.ports {
                     tracing::warn!(%error, "cannot open a published port");

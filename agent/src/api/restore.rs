@@ -45,14 +45,21 @@ fn held() -> ClusterRecovery {
 
 impl RestoreApi {
     /// Creates the service, which cancels `restart` once it has staged a backup.
-    pub(crate) fn new(node: Node, role: RoleHandle, dir: NodeDir, restart: CancellationToken) -> Self {
+    pub(crate) fn new(
+        node: Node,
+        role: RoleHandle,
+        dir: NodeDir,
+        restart: CancellationToken,
+    ) -> Self {
         Self { node, role, dir, restart, turn: Semaphore::new(1) }
     }
 
     /// Checks that replacing this node's cluster loses nothing.
     async fn check_empty(&self) -> Result<(), Status> {
         let contents = match self.role.current().await {
-            Role::Manager(manager) if manager.raft().is_leader() => recovery::contents(&manager.store(), self.node.id),
+            Role::Manager(manager) if manager.raft().is_leader() => {
+                recovery::contents(&manager.store(), self.node.id)
+            }
             // Until it leads, a manager may not have applied its whole log.
             Role::Manager(_) => Some("another leader, or none yet"),
             Role::Worker | Role::Unknown => Some("other nodes"),
@@ -67,7 +74,10 @@ impl RestoreApi {
     }
 
     /// Reads the state from a repository, and loads its images into this node.
-    async fn read_repository(&self, request: RestoreClusterRequest) -> Result<(Backup, Vec<String>), Status> {
+    async fn read_repository(
+        &self,
+        request: RestoreClusterRequest,
+    ) -> Result<(Backup, Vec<String>), Status> {
         let location = request.location.trim_end_matches('/');
         policy::check_location(location).map_err(invalid)?;
         if location.starts_with('/') && !Path::new(location).exists() {
@@ -87,7 +97,8 @@ impl RestoreApi {
         let (chosen, mut warnings) =
             restore_point::select(&all, "", request.at, &request.backup, "").map_err(failed)?;
         let file = repository.read_state(&chosen.snapshot_id).await.map_err(failed)?;
-        let mut backup = Backup::open(&file, None).map_err(failed)?;
+        let file_key = backup::repository_key(&secrets.password);
+        let mut backup = Backup::open(&file, Some(&file_key)).map_err(failed)?;
         repository.restore_images(&chosen.snapshot_id, &[]).await.map_err(failed)?;
         if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
             warnings.push(
@@ -104,7 +115,9 @@ impl RestoreApi {
         };
         // The repository may have been moved, and its credentials rotated.
         backup
-            .begin_recovery(origin, |state| policy::use_repository(state, location, secrets.credentials.clone(), &key))
+            .begin_recovery(origin, |state| {
+                policy::use_repository(state, location, secrets.credentials.clone(), &key)
+            })
             .map_err(failed)?;
         Ok((backup, warnings))
     }
@@ -114,7 +127,8 @@ async fn read_file(request: &RestoreClusterRequest) -> Result<Backup, Status> {
     if request.at.is_some() || !request.backup.is_empty() {
         return Err(invalid("a file holds only one backup; --at and --backup need a repository"));
     }
-    let error = |error: &dyn Display| failed(format!("cannot restore {}: {error}", request.location));
+    let error =
+        |error: &dyn Display| failed(format!("cannot restore {}: {error}", request.location));
     let file = tokio::fs::read(&request.location).await.map_err(|cause| error(&cause))?;
     let key = request.key.parse::<UnlockKey>().ok();
     let mut backup = Backup::open(&file, key.as_ref()).map_err(|cause| match cause {
@@ -133,7 +147,8 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
     ) -> Result<Response<RestoreClusterResponse>, Status> {
         let request = request.into_inner();
         let turn = self.turn.try_acquire();
-        let turn = turn.map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
+        let turn =
+            turn.map_err(|_| failed("a restore is in progress; see \"ctl status\" later"))?;
         self.check_empty().await?;
         let path = Path::new(&request.location);
         let (backup, warnings) = match path.is_absolute() && path.is_file() {
@@ -143,11 +158,14 @@ impl cluster_restore_server::ClusterRestore for RestoreApi {
         // Loading the images may have taken long.
         self.check_empty().await?;
         let file = self.dir.staged_restore_file();
-        shoal_files::atomic::write(&file, backup::encode_plain(&backup.store))
+        shoal_files::atomic::write(&file, backup::encode_with(&backup.store, None))
             .map_err(|error| failed(format!("cannot write {}: {error}", file.display())))?;
         tracing::info!("restarting as the manager of the restored cluster");
         turn.forget();
         self.restart.cancel();
-        Ok(Response::new(RestoreClusterResponse { recovery: backup.store.recovery().cloned(), warnings }))
+        Ok(Response::new(RestoreClusterResponse {
+            recovery: backup.store.recovery().cloned(),
+            warnings,
+        }))
     }
 }

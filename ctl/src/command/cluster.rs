@@ -154,9 +154,9 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
         }
         Command::UnlockKey(command) => unlock_key(client, command).await?,
         Command::Backup(command) => backup::run(client, &command).await?,
-Command::Restore(command) => restore::run(client, command).await?,
-Command::Resume(command) => recovery::resume(client, command).await?,
-Command::Drill(options) => recovery::drill(client, &options).await?,
+        Command::Restore(command) => restore::run(client, command).await?,
+        Command::Resume(command) => recovery::resume(client, command).await?,
+        Command::Drill(options) => recovery::drill(client, &options).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -201,7 +201,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 version: 0,
                 add_labels: labels(&update.label_add)?,
                 remove_labels: update.label_rm,
-remove_stand_ins: update.stand_in_rm,
+                remove_stand_ins: update.stand_in_rm,
                 role: update.role.map(|role| match role {
                     Role::Worker => NodeRole::Worker.into(),
                     Role::Manager => NodeRole::Manager.into(),

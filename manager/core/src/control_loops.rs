@@ -299,7 +299,8 @@ impl Control {
         self.allocator.run(&view.store, context, &mut changes);
         view.stage(changes);
         let mut changes = Changes::default();
-        let retry_at = if is_held { None } else { self.scheduler.run(&view.store, context, &mut changes) };
+        let retry_at =
+            if is_held { None } else { self.scheduler.run(&view.store, context, &mut changes) };
         let placed = view.decided.len();
         view.stage(changes);
         let mut changes = Changes::default();

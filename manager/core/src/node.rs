@@ -241,7 +241,12 @@ pub(crate) fn remove_entry(
 }
 
 /// Treats the tasks of a node as terminated.
-pub(crate) fn release_tasks(store: &Store, node: &Node, context: &Context<'_>, changes: &mut Changes) {
+pub(crate) fn release_tasks(
+    store: &Store,
+    node: &Node,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
     for task in store.node_tasks(node.id) {
         // Keep finished tasks, so that the restart policy decides whether they run again.
         let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);

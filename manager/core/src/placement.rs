@@ -82,7 +82,8 @@ impl PlacementRules {
         };
         let mut constraints = self.constraints.iter();
         if let Some((_, text)) = constraints.find(|(rule, _)| !rule.matches(node))
-            && !node.spec.stands_in_for.iter().any(suits) {
+            && !node.spec.stands_in_for.iter().any(suits)
+        {
             return Some(Violation::Constraint(text.clone()));
         }
         if self.platforms.is_empty() {

@@ -107,7 +107,10 @@ pub fn contents(store: &Store, node: NodeId) -> Option<&'static str> {
     if store.nodes().any(|other| other.id != node && !store.is_isolated_from(other.id)) {
         return Some("other nodes");
     }
-    if store.recovery().is_some_and(|one| matches!(one.mode(), RecoveryMode::Held | RecoveryMode::Drill)) {
+    if store
+        .recovery()
+        .is_some_and(|one| matches!(one.mode(), RecoveryMode::Held | RecoveryMode::Drill))
+    {
         return None;
     }
     let has_key = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some());

@@ -72,7 +72,7 @@ impl Api {
             role: parse_enum::<NodeRole>("role", request.role)?,
             add_labels: request.add_labels,
             remove_labels: request.remove_labels,
-remove_stand_ins: request.remove_stand_ins,
+            remove_stand_ins: request.remove_stand_ins,
         };
         let (id, store) = self
             .change(|store, context, changes| {

@@ -32,16 +32,22 @@ impl recovery_server::Recovery for Api {
             _ => BTreeSet::new(),
         };
         let plan = recovery::plan(&store, &request, &running).map_err(|error| match error {
-            RecoveryError::Mode | RecoveryError::UnknownNode(_) => Status::invalid_argument(error.to_string()),
+            RecoveryError::Mode | RecoveryError::UnknownNode(_) => {
+                Status::invalid_argument(error.to_string())
+            }
             _ => Status::failed_precondition(error.to_string()),
         })?;
         let Some(mut plan) = plan else {
-            return Ok(Response::new(StartRecoveryResponse { recovery: store.recovery().cloned() }));
+            return Ok(Response::new(StartRecoveryResponse {
+                recovery: store.recovery().cloned(),
+            }));
         };
         self.choose_snapshots(&store, &mut plan, request.force).await?;
         self.change(|current, context, changes| {
             if current.recovery() != store.recovery() {
-                return Err(Status::aborted("another drill or resume has started; see \"ctl status\""));
+                return Err(Status::aborted(
+                    "another drill or resume has started; see \"ctl status\"",
+                ));
             }
             recovery::start(current, plan.clone(), context, changes);
             Ok(())
@@ -113,7 +119,7 @@ impl Api {
         };
         match self.read_snapshots(&node, request).await {
             // The first backup creates the repository.
-Err(_) if entry.snapshot_id.is_empty() => Ok(Vec::new()),
+            Err(_) if entry.snapshot_id.is_empty() => Ok(Vec::new()),
             listed => listed,
         }
     }

@@ -9,6 +9,7 @@ const MAX_HINT_LEN: usize = 32;
 #[must_use]
 pub fn substitute(source: &str) -> String {
     let last = source.rsplit('/').next().unwrap_or_default();
-    let hint: String = last.chars().filter(char::is_ascii_alphanumeric).take(MAX_HINT_LEN).collect();
+    let hint: String =
+        last.chars().filter(char::is_ascii_alphanumeric).take(MAX_HINT_LEN).collect();
     format!("drill-{hint}-{:016x}", stable_hash(source))
 }

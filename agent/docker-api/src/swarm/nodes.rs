@@ -91,7 +91,7 @@ pub(super) async fn update(
         remove_labels: removed_labels(old.labels, &new.labels),
         add_labels: new.labels,
         accept_impact: false,
-remove_stand_ins: Vec::new(),
+        remove_stand_ins: Vec::new(),
     };
     let Err(status) = api.client.control.update_node(request).await else { return Ok(()) };
     Err(match status.error_info().unwrap_or_default().reason {

@@ -118,7 +118,11 @@ impl NodeNetwork {
             .find(|address| *address != self.network.gateway && !used.contains(address))
     }
 
-    pub(crate) async fn set_cluster(&self, cluster: Desired, is_isolated: bool) -> Result<ApplyReport, NetworkError> {
+    pub(crate) async fn set_cluster(
+        &self,
+        cluster: Desired,
+        is_isolated: bool,
+    ) -> Result<ApplyReport, NetworkError> {
         let mut parts = self.parts.lock().await;
         let networks = cluster.networks.iter().filter(|network| network.lan.is_none());
         let subnets = networks.flat_map(|network| {

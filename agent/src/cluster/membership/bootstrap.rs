@@ -99,7 +99,11 @@ pub(super) fn restore(
 
 /// Replaces this node's cluster with the state that `ctl cluster restore` has staged. An interrupted
 /// attempt is repeated at the next start.
-pub(super) fn restore_staged(config: &Config, dir: &NodeDir, address: &str) -> anyhow::Result<Identity> {
+pub(super) fn restore_staged(
+    config: &Config,
+    dir: &NodeDir,
+    address: &str,
+) -> anyhow::Result<Identity> {
     let file = dir.staged_restore_file();
     let failed = || format!("cannot restore {}", file.display());
     let bytes = std::fs::read(&file).with_context(failed)?;

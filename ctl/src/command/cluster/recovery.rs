@@ -55,7 +55,12 @@ pub(super) async fn resume(client: &Client, args: Resume) -> anyhow::Result<()> 
 
 pub(super) async fn drill(client: &Client, options: &Options) -> anyhow::Result<()> {
     let mode = RecoveryMode::Drill.into();
-    start(client, StartRecoveryRequest { mode, force: options.force, ..Default::default() }, options).await
+    start(
+        client,
+        StartRecoveryRequest { mode, force: options.force, ..Default::default() },
+        options,
+    )
+    .await
 }
 
 pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, Status> {
@@ -81,14 +86,23 @@ pub(crate) fn describe(recovery: &ClusterRecovery) -> &'static str {
     }
 }
 
-async fn start(client: &Client, request: StartRecoveryRequest, options: &Options) -> anyhow::Result<()> {
+async fn start(
+    client: &Client,
+    request: StartRecoveryRequest,
+    options: &Options,
+) -> anyhow::Result<()> {
     let before = status(client).await?.recovery.unwrap_or_default();
     let discards_drill = before.mode() == RecoveryMode::Drill && !request.keep_drill_data;
     let response = RecoveryClient::new(client.transport()).start_recovery(request).await?;
     let mut recovery = response.into_inner().recovery.unwrap_or_default();
-    if recovery.is_starting() && recovery.mode() == RecoveryMode::Resume && before.mode != recovery.mode {
+    if recovery.is_starting()
+        && recovery.mode() == RecoveryMode::Resume
+        && before.mode != recovery.mode
+    {
         if discards_drill {
-            output::line("Ending the drill. Its data becomes stale copies; its deploys and settings remain")?;
+            output::line(
+                "Ending the drill. Its data becomes stale copies; its deploys and settings remain",
+            )?;
         }
         for node in &recovery.nodes {
             output::line(match node.successor_id.as_str() {
@@ -157,7 +171,8 @@ async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
             return Ok(());
         }
         let alerts = status.alerts.iter();
-        let mut alerts = alerts.filter(|alert| alert.subject.iter().any(|one| one.kind == "service")).peekable();
+        let mut alerts =
+            alerts.filter(|alert| alert.subject.iter().any(|one| one.kind == "service")).peekable();
         if alerts.peek().is_some() || Instant::now() > deadline {
             alerts.for_each(|alert| output::note(output::capitalized(&alert.summary)));
             bail!(

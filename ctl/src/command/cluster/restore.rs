@@ -68,7 +68,11 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     restarted.context("the agent has not started with the restored cluster; see its log")?;
     let source = match &recovery.backup_at {
         None => args.location,
-        at => format!("backup {} ({})", output::short(&recovery.backup, false), time::ago(at.as_ref()).to_lowercase()),
+        at => format!(
+            "backup {} ({})",
+            output::short(&recovery.backup, false),
+            time::ago(at.as_ref()).to_lowercase()
+        ),
     };
     output::lines(&format!(
         "\

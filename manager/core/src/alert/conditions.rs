@@ -82,7 +82,7 @@ pub(super) fn scan(
     let routes = Reports::new(store);
     let mut scan = Scan { store, active, now, problems: BTreeMap::new() };
     let nodes = store.nodes().filter(|node| !store.is_isolated_from(node.id));
-nodes.for_each(|node| scan.node(node, unreachable));
+    nodes.for_each(|node| scan.node(node, unreachable));
     scan.network_paths();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.service(service, &routes, interruptions);

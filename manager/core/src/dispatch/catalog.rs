@@ -163,7 +163,7 @@ impl Catalog {
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
                     if old.state.encryption != new.state.encryption
                         || old.state.spec != new.state.spec
-|| old.state.recovery != new.state.recovery =>
+                        || old.state.recovery != new.state.recovery =>
                 {
                     touched.extend(store.nodes().map(|node| Key::Node(node.id)));
                 }

@@ -18,7 +18,7 @@ fn update_changes_only_labels_and_availability() {
         role: None,
         add_labels: BTreeMap::from([("zone".to_owned(), "eu".to_owned())]),
         remove_labels: vec!["old".to_owned(), "never-there".to_owned()],
-remove_stand_ins: Vec::new(),
+        remove_stand_ins: Vec::new(),
     };
     cluster
         .commit(|store, context, changes| {

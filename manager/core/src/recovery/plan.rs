@@ -7,7 +7,7 @@ use shoal_proto::v1::{
     RecoveryMode as Mode, RecoveryStep, StartRecoveryRequest,
 };
 
-use super::volumes::{needs_substitute, record, successor};
+use super::volumes::{record, successor};
 use crate::node::joined_as;
 use crate::store::{Node, Store};
 
@@ -42,7 +42,9 @@ pub enum RecoveryError {
     NoNode,
     #[error("no drill has run in this cluster; resume without --keep-drill-data")]
     NoDrill,
-    #[error("cannot keep the drill's data, because the drill used a substitute for {0}; resume without --keep-drill-data")]
+    #[error(
+        "cannot keep the drill's data, because the drill used a substitute for {0}; resume without --keep-drill-data"
+    )]
     Substituted(String),
 }
 
@@ -75,7 +77,9 @@ pub fn plan(
             || request.keep_nodes.iter().any(|text| is_named(former, text));
         former.successor_id = match is_kept {
             true => String::new(),
-            false => choose_successor(store, old, former).ok_or(RecoveryError::NoNode)?.id.to_string(),
+            false => {
+                choose_successor(store, old, former).ok_or(RecoveryError::NoNode)?.id.to_string()
+            }
         };
     }
     // The volumes that a drill has created had no data at the time of the backup.
@@ -140,7 +144,8 @@ fn retry(store: &Store, mut recovery: ClusterRecovery) -> Option<ClusterRecovery
     }
     for entry in recovery.volumes.iter_mut().filter(|entry| has_failed(entry)) {
         let is_lost = record(store, entry).is_some_and(|volume| {
-            volume.copy_id == entry.former_copy_id && volume.node == entry.former_node_id.parse().ok()
+            volume.copy_id == entry.former_copy_id
+                && volume.node == entry.former_node_id.parse().ok()
         });
         entry.set_state(if is_lost { State::Pending } else { State::Unspecified });
         entry.message.clear();
@@ -173,13 +178,17 @@ fn decide(
     let Some(volume) = record(store, entry) else { return Ok((State::Unspecified, "")) };
     let is_resume = plan.mode() == Mode::Resume;
     let is_here = volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_connected());
-    if keep_drill_data && needs_substitute(volume) && entry.state() == State::Restored && !volume.storage.backup_only {
+    if keep_drill_data
+        && volume.may_be_shared()
+        && entry.state() == State::Restored
+        && !volume.storage.backup_only
+    {
         return Err(RecoveryError::Substituted(volume.name.clone()));
     }
     if is_resume && volume.storage.shared {
         return Ok((State::Unspecified, "left as it is on its shared storage"));
     }
-    if keep_drill_data && is_here && !needs_substitute(volume) {
+    if keep_drill_data && is_here && !volume.may_be_shared() {
         return Ok((State::Unspecified, "keeps the data of the drill"));
     }
     if is_resume && from == Mode::Held && is_here {

@@ -49,8 +49,17 @@ impl World {
     /// Restores, on a spare host, a cluster whose database is constrained to its worker.
     fn restored() -> Self {
         let mut world = Self { cluster: Cluster::default(), error: "" };
-        let mut state = ClusterState { id: "original".into(), protocol: PROTOCOL_VERSION, ..Default::default() };
-        policy::use_repository(&mut state, "/backups", Vec::new(), &RecoveryKey::from_random([1; 32]));
+        let mut state = ClusterState {
+            id: "original".into(),
+            protocol: PROTOCOL_VERSION,
+            ..Default::default()
+        };
+        policy::use_repository(
+            &mut state,
+            "/backups",
+            Vec::new(),
+            &RecoveryKey::from_random([1; 32]),
+        );
         world.cluster.put(store::Cluster { meta: Meta::default(), state });
         let mut manager = host(MANAGER);
         manager.spec.set_role(NodeRole::Manager);
@@ -66,10 +75,13 @@ impl World {
         world.run();
         world.cluster.store = world.cluster.with(|store, context| {
             let (mut store, mode) = (store.clone(), RecoveryMode::Held.into());
-            begin(&mut store, ClusterRecovery { mode, ..Default::default() }, |_| {}, context).unwrap();
+            begin(&mut store, ClusterRecovery { mode, ..Default::default() }, |_| {}, context)
+                .unwrap();
             store
         });
-        world.cluster.commit(|store, context, changes| crate::volume::mark_restored(store, context, changes));
+        world.cluster.commit(|store, context, changes| {
+            crate::volume::mark_restored(store, context, changes)
+        });
         let mut demoted = (**world.cluster.store.node(id(MANAGER)).unwrap()).clone();
         demoted.spec.set_role(NodeRole::Worker);
         world.cluster.put(demoted);
@@ -78,7 +90,11 @@ impl World {
         world
     }
 
-    fn start(&mut self, request: &StartRecoveryRequest, running: &[u128]) -> Result<(), RecoveryError> {
+    fn start(
+        &mut self,
+        request: &StartRecoveryRequest,
+        running: &[u128],
+    ) -> Result<(), RecoveryError> {
         let running: BTreeSet<_> = running.iter().map(|number| id(*number).to_string()).collect();
         let draft = plan(&self.cluster.store, request, &running)?.unwrap();
         let mut new = draft.clone();
@@ -94,7 +110,9 @@ impl World {
     fn run(&mut self) {
         for _ in 0..40 {
             self.cluster.commit(advance);
-            let pass = self.cluster.with(|store, context| Control::new(store).run(store, Duration::ZERO, context));
+            let pass = self
+                .cluster
+                .with(|store, context| Control::new(store).run(store, Duration::ZERO, context));
             self.cluster.apply(pass.changes);
             self.cluster.run_agents();
             self.report_volume();
@@ -151,7 +169,9 @@ fn resume_replaces_lost_nodes_and_discards_the_data_of_a_drill() {
         world.start(&request(RecoveryMode::Drill), &[]).unwrap();
         assert!(world.runs_on_spare() && world.cluster.store.is_isolated());
         let drilled = world.data().copy_id;
-        world.start(&StartRecoveryRequest { keep_drill_data, ..request(RecoveryMode::Resume) }, &[]).unwrap();
+        world
+            .start(&StartRecoveryRequest { keep_drill_data, ..request(RecoveryMode::Resume) }, &[])
+            .unwrap();
         assert!(world.runs_on_spare() && !world.cluster.store.is_paused());
         assert_eq!(world.data().copy_id == drilled, keep_drill_data);
         assert_eq!(world.cluster.store.nodes().count(), 1);
@@ -188,7 +208,8 @@ fn failed_restore_never_falls_back_to_the_drill_and_can_be_repeated() {
 fn only_snapshots_of_the_original_are_chosen() {
     let store = World::restored().cluster.store;
     let mut recovery = store.recovery().unwrap().clone();
-    let all = [snapshot("aa", "original", 1), snapshot("bb", "original", 3), snapshot("cc", "other", 4)];
+    let all =
+        [snapshot("aa", "original", 1), snapshot("bb", "original", 3), snapshot("cc", "other", 4)];
     let choose = |recovery: &ClusterRecovery, snapshots: &[VolumeSnapshot]| {
         let mut entry = recovery.volumes[0].clone();
         choose_snapshot(&store, recovery, &mut entry, snapshots);

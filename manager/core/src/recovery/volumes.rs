@@ -35,11 +35,6 @@ pub(super) fn successor<'a>(
     former.find_map(|former| store.node(former.successor_id.parse().ok()?))
 }
 
-/// Returns whether the original cluster may see the volume's storage, so that a drill must not.
-pub(super) fn needs_substitute(volume: &Volume) -> bool {
-    volume.is_path() || volume.storage.shared || !volume.storage.options.is_empty()
-}
-
 /// Returns the record with the copy that was current at the time of the backup.
 fn original(recovery: &ClusterRecovery, entry: &RecoveredVolume, volume: &Volume) -> Volume {
     let mut original = volume.clone();
@@ -83,22 +78,32 @@ pub fn choose_snapshot(
     snapshots: &[VolumeSnapshot],
 ) {
     let Some(volume) = record(store, entry) else { return };
-    let newest = |wanted: &dyn Fn(&VolumeSnapshot) -> bool| snapshots.iter().rfind(|one| wanted(one));
+    let newest =
+        |wanted: &dyn Fn(&VolumeSnapshot) -> bool| snapshots.iter().rfind(|one| wanted(one));
     let limit = recovery.backup_at.as_ref().map(system_time).filter(|_| recovery.point_in_time);
-    let is_in_time = |one: &VolumeSnapshot| limit.is_none() || one.created_at.as_ref().map(system_time) <= limit;
+    let is_in_time =
+        |one: &VolumeSnapshot| limit.is_none() || one.created_at.as_ref().map(system_time) <= limit;
     let chosen = newest(&|one| recovery.point_in_time && one.run_id == recovery.backup)
         .or_else(|| newest(&|one| one.instance == recovery.former_instance && is_in_time(one)))
-        .or_else(|| newest(&|one| !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)))
+        .or_else(|| {
+            newest(&|one| !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id))
+        })
         // Release 0.1 records no owner.
         .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
     let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let (state, message) = match chosen {
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
-        Some(one) if one.inconsistent => (State::Pending, "the files were in use during the backup"),
+        Some(one) if one.inconsistent => {
+            (State::Pending, "the files were in use during the backup")
+        }
         Some(_) => (State::Pending, ""),
-        None if volume.services().next().is_none() => (State::Unspecified, "unused, and has no backup"),
-        None if !entry.snapshot_id.is_empty() => (State::Failed, "its repository lacks the snapshot"),
+        None if volume.services().next().is_none() => {
+            (State::Unspecified, "unused, and has no backup")
+        }
+        None if !entry.snapshot_id.is_empty() => {
+            (State::Failed, "its repository lacks the snapshot")
+        }
         None if is_drill || volume.per_node => (State::Empty, "it has no backup"),
         None => (State::Failed, "it has no backup"),
     };
@@ -132,7 +137,9 @@ pub(super) fn revert(
         match (entry.state(), heir) {
             (State::Empty, _) if old.is_unwritten() || old.storage.backup_only => continue,
             (State::Empty, _) => match old.node.and_then(|id| store.node(id)).filter(stays) {
-                Some(node) => new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset),
+                Some(node) => {
+                    new.relocate(node, old.next_copy_id(node, context), VolumeState::Reset)
+                }
                 None => new.detach(VolumeState::Reset, context),
             },
             (State::Kept, Some(node)) => {
@@ -161,13 +168,15 @@ pub(super) fn restore(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> bool {
-    let with_state = |state| recovery.volumes.iter().enumerate().filter(move |(_, one)| one.state() == state);
+    let with_state =
+        |state| recovery.volumes.iter().enumerate().filter(move |(_, one)| one.state() == state);
     let running = with_state(State::Restoring).count();
     let ended = with_state(State::Restoring)
         .find_map(|(index, entry)| Some((index, restore::outcome(store, &entry.operation_id)?)));
     // Records of the same name compete for one place on their successor.
     let next = with_state(State::Pending).find(|(_, entry)| {
-        running < MAX_RESTORES && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
+        running < MAX_RESTORES
+            && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
     });
     let (index, entry) = match (ended, next) {
         (Some((index, result)), _) => {
@@ -219,7 +228,7 @@ fn begin(
         Err(error) => return fail(entry, &error.to_string()),
     };
     let mut volume = (**old).clone();
-    if recovery.mode() == RecoveryMode::Drill && needs_substitute(old) {
+    if recovery.mode() == RecoveryMode::Drill && old.may_be_shared() {
         let name = drill::substitute(&old.name);
         let existing = store.volume_by_name(&name).map(|one| (**one).clone());
         volume = existing.unwrap_or_else(|| Volume::new(&name, context));

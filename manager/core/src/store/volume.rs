@@ -101,6 +101,11 @@ impl Volume {
         }
     }
 
+    /// Returns whether the data is outside the node's data directory, where other hosts may see it.
+    pub(crate) fn may_be_shared(&self) -> bool {
+        self.is_path() || self.storage.shared || !self.storage.options.is_empty()
+    }
+
     /// Returns whether no container can have written to the current copy.
     #[must_use]
     pub fn is_unwritten(&self) -> bool {

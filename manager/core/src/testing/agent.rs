@@ -117,7 +117,7 @@ impl Agent {
                     heartbeat_expired: node.status.state() == NodeState::Down,
                     encryption: crate::encryption::peer(store, node),
                     isolated: store.is_isolated(),
-block_cloud_metadata: crate::settings::Settings::from_store(store)
+                    block_cloud_metadata: crate::settings::Settings::from_store(store)
                         .block_cloud_metadata,
                     overlay_address: v1::Node::from(&**node).overlay_address,
                 })

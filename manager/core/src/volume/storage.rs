@@ -44,7 +44,8 @@ pub(crate) fn reconcile(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) {
-    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+    // A recovery moves these records itself, together with their data.
+    if !Feature::ClusterBackups.is_in(cluster_protocol(store)) || store.is_paused() {
         return;
     }
     let mut volumes = backup_only::records(store, is_covered, context, changes);

@@ -142,7 +142,7 @@ fn begin(
     }
     let mut volumes = Vec::new();
     for Fill { volume, mut job, .. } in fills {
-        if volume.storage.shared && store.is_isolated() {
+        if volume.may_be_shared() && store.is_isolated() {
             return Err(OperationError::SharedWithOriginal(volume.to_string()));
         }
         job.accept_dump |= job.policy.iter().any(|policy| policy.load.is_some());

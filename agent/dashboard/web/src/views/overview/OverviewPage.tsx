@@ -19,6 +19,7 @@ import { DeployButton } from "@/views/deploy/DeployPage";
 import { Capacity } from "@/views/usage/Capacity";
 import { NodeMap } from "./NodeMap";
 import { RecentDeploys } from "./RecentDeploys";
+import { RecoveryNotice } from "./RecoveryNotice";
 
 const MAX_ALERTS = 4;
 
@@ -35,6 +36,7 @@ export function OverviewPage() {
 
   return (
     <Page title="Overview" status={health} actions={<DeployButton />}>
+      <RecoveryNotice />
       <div class="tiles">
         <Tile title="Nodes" href="/nodes" statuses={nodes} />
         <Tile title="Stacks" href="/stacks" statuses={cluster.stacks.list.map(stackStatus)} />
