@@ -31,12 +31,20 @@ pub(crate) struct Source<'a> {
     pub(crate) inconsistency: String,
     /// Further tags. They must not contain commas.
     pub(crate) labels: BTreeMap<String, String>,
+    /// Further options of `restic backup`.
+    pub(crate) flags: &'a [&'a str],
 }
 
 impl<'a> Source<'a> {
     /// Describes a directory that nothing writes to.
     pub(crate) fn new(dir: &'a Path) -> Self {
-        Self { dir, is_live: false, inconsistency: String::new(), labels: BTreeMap::new() }
+        Self {
+            dir,
+            is_live: false,
+            inconsistency: String::new(),
+            labels: BTreeMap::new(),
+            flags: &[],
+        }
     }
 }
 
@@ -155,6 +163,7 @@ impl<'a> Backup<'a> {
         let exclude = format!("--exclude={RESTORE_DIR_PREFIX}*");
         let mut args = vec!["backup", "--json", "--quiet", &exclude, path];
         args.extend(options.iter().map(String::as_str));
+        args.extend(source.flags);
         let files = Some((source.dir, path, MountAccess::Read));
         let done = locks::run_locking(&self.restic, &args, files).await?;
         match (done.code, snapshots::created_id(&done.stdout)) {
