@@ -23,22 +23,19 @@ pub(crate) fn is_active(node: &Node) -> bool {
     is_requested(&node.peers.borrow())
 }
 
-/// Isolates a task's container if the node is isolated. Returns the targets of the changed mounts.
-pub(crate) fn apply(node: &Node, spec: &mut ContainerSpec) -> Vec<String> {
-    let mut changed = Vec::new();
+/// Isolates a task's container if the node is isolated.
+pub(crate) fn apply(node: &Node, spec: &mut ContainerSpec) {
     if !is_active(node) {
-        return changed;
+        return;
     }
     if spec.network_mode == HOST_NETWORK {
         "none".clone_into(&mut spec.network_mode);
     }
     for mount in &mut spec.mounts {
         if let Some(replacement) = replacement(node, mount) {
-            changed.push(mount.target.clone());
             *mount = replacement;
         }
     }
-    changed
 }
 
 /// Refuses a container that would escape the isolation. A task can create such a container through

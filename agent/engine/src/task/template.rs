@@ -17,8 +17,7 @@ pub(crate) fn expand_templates(node: &Node, task: &mut Task) -> anyhow::Result<(
         Some(container) => {
             expand_settings(container, &context)?;
             volume_claims::bind_mounts(node, &original, container);
-            let replaced = isolation::apply(node, container);
-            task.volume_claims.retain(|claim| !replaced.contains(&claim.target));
+            isolation::apply(node, container);
             volumes_from::mount(node, &original, container)
         }
         None => Ok(()),

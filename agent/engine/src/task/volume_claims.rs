@@ -63,6 +63,13 @@ pub(super) async fn fulfill(
     let mut provided = Vec::new();
     for mount in mounts {
         let Some(claim) = claim_of(task, mount) else { continue };
+        // A drill has substituted a local volume for the claimed data.
+        if kind == MountType::Volume
+            && mount.source != claim.name
+            && container::isolation::is_active(node)
+        {
+            continue;
+        }
         let record = current(&records.borrow(), claim)?;
         let (node, id, spec, mount) = (node.clone(), task.id.clone(), spec.clone(), mount.clone());
         let work = span::spawn_blocking(move || provide(&node, &id, &spec, mount, &record));

@@ -173,8 +173,16 @@ pub(super) fn restore(
     let running = with_state(State::Restoring).count();
     let ended = with_state(State::Restoring)
         .find_map(|(index, entry)| Some((index, restore::outcome(store, &entry.operation_id)?)));
+    // A database may need its other files while it loads a dump.
+    let loads = |entry: &RecoveredVolume| {
+        let own = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
+        own.is_some_and(|(_, own)| own.load.is_some())
+    };
+    let has_files =
+        with_state(State::Pending).chain(with_state(State::Restoring)).any(|(_, one)| !loads(one));
+    let mut due = with_state(State::Pending).filter(|(_, entry)| !has_files || !loads(entry));
     // Records of the same name compete for one place on their successor.
-    let next = with_state(State::Pending).find(|(_, entry)| {
+    let next = due.find(|(_, entry)| {
         running < MAX_RESTORES
             && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
     });
