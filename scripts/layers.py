@@ -21,7 +21,7 @@ LAYERS = {
     " network_change network_path payload_version raft_membership"
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"
-    " stack_clone view watch"
+    " restore_point stack_clone view watch"
     " < access dispatch recovery stack_restore stack_rollout",
     "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"

@@ -30,6 +30,7 @@ mod payload_version;
 pub mod placement;
 pub mod raft_membership;
 pub mod recovery;
+pub mod restore_point;
 pub mod revision;
 pub mod scheduler;
 pub mod secrets_configs;

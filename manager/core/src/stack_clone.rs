@@ -21,11 +21,11 @@ use crate::image::registry_auth;
 use crate::lookup::{self, LookupError};
 use crate::name::{NAME_RULE, is_name};
 use crate::orchestrator::run_state::with_state;
+use crate::restore_point::RestorePoint;
 use crate::stack_history::{self, Cause};
 use crate::store::{Changes, Conflict, Service, StackRevision, Store};
 use crate::upgrade::cluster_protocol;
 use crate::volume_operation::OperationError;
-use crate::volume_operation::backup::restore_point::RestorePoint;
 
 /// Error returned when a stack cannot be cloned.
 #[derive(Debug, thiserror::Error)]

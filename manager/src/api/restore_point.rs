@@ -1,10 +1,8 @@
 //! Reads a stack's restore point from the repositories. The decisions are in [`restore_point`].
 
+use shoal_core::restore_point::{self, PointError, RestorePoint, VolumePoint};
 use shoal_core::store::Store;
 use shoal_core::volume_operation::backup::policy;
-use shoal_core::volume_operation::backup::restore_point::{
-    self, PointError, RestorePoint, VolumePoint,
-};
 use shoal_core::volume_operation::backup::run::contents;
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{

@@ -789,6 +789,9 @@ pub struct BackupCoverage {
     /// Number of further gaps that are not listed.
     #[prost(uint32, tag = "4")]
     pub omitted_gaps: u32,
+    /// Start of the last complete backup of the cluster.
+    #[prost(message, optional, tag = "25")]
+    pub backed_up_at: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for BackupCoverage {
     const NAME: &'static str = "BackupCoverage";
@@ -11875,9 +11878,9 @@ pub struct SaveStateJob {
     /// The description of the backup. The node adds what it saves and what is missing.
     #[prost(message, optional, tag = "2")]
     pub backup: ::core::option::Option<BackupSummary>,
-    /// As in BackupPolicy.
-    #[prost(btree_map = "string, uint32", tag = "3")]
-    pub keep: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u32>,
+    /// The cluster's policy, for its retention rules and its timeout.
+    #[prost(message, optional, tag = "3")]
+    pub policy: ::core::option::Option<BackupPolicy>,
     #[prost(message, repeated, tag = "4")]
     pub images: ::prost::alloc::vec::Vec<ImageToSave>,
     /// Manifests of the built-in registry whose blobs are saved, by name.

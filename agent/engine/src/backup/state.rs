@@ -158,7 +158,7 @@ impl StateRepository {
 
         let deleted = earlier.extract_if(.., |one| result.deleted.contains(&one.snapshot_id));
         result.deleted = deleted.map(|one| one.id).collect();
-        if !job.keep.is_empty() {
+        if job.policy.is_some_and(|policy| !policy.keep.is_empty()) {
             earlier.retain(|one| one.instance == summary.instance && one.stack == summary.stack);
             saved.retained = earlier.into_iter().map(|one| one.id).chain([summary.id]).collect();
         }
@@ -167,9 +167,9 @@ impl StateRepository {
 
     fn parameters(&self, job: &SaveStateJob, backup: &BackupSummary) -> BackupJob {
         let repository = BackupRepository { location: self.location.clone(), ..Default::default() };
-        let (repository, keep) = (Some(repository), job.keep.clone());
+        let policy = job.policy.clone().unwrap_or_default();
         BackupJob {
-            policy: Some(BackupPolicy { repository, keep, ..BackupPolicy::default() }),
+            policy: Some(BackupPolicy { repository: Some(repository), ..policy }),
             instance: backup.instance.clone(),
             history: backup.instance.clone(),
             run_id: backup.id.clone(),

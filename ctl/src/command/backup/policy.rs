@@ -17,7 +17,7 @@ use shoal_proto::v1::{
 use super::{read_credentials, read_recovery_key};
 use crate::client::Client;
 use crate::command::cluster;
-use crate::ui::{confirm, output};
+use crate::ui::{confirm, output, time};
 
 /// Maximum number of gaps that `ctl status` lists.
 const MAX_STATUS_GAPS: usize = 10;
@@ -201,7 +201,12 @@ fn describe(coverage: &BackupCoverage) -> Vec<String> {
 pub(crate) fn print_status(coverage: &BackupCoverage) -> anyhow::Result<()> {
     match &coverage.policy {
         Some(policy) => {
-            output::line(format!("Backups:   {} to {}", covered(coverage), location(policy)))?
+            output::line(format!("Backups:   {} to {}", covered(coverage), location(policy)))?;
+            let last = coverage.backed_up_at.map(|at| time::ago(Some(&at)).to_lowercase());
+            output::line(format!(
+                "           last complete backup: {}",
+                last.as_deref().unwrap_or("never")
+            ))?;
         }
         None => output::line(format!("Backups:   {NO_POLICY}"))?,
     }

@@ -10,12 +10,12 @@ use super::{RestoreError, commit, services, version};
 use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::lookup;
+use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::stack_history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
 use crate::upgrade::cluster_protocol;
 use crate::volume::mounts;
 use crate::volume_operation::backup::policy;
-use crate::volume_operation::backup::restore_point::{RestorePoint, VolumePoint};
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
 use crate::volume_operation::{epoch, node_name};
 

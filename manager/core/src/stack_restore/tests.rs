@@ -16,10 +16,10 @@ use shoal_proto::{NodeId, PROTOCOL_VERSION};
 use super::*;
 use crate::control_loops::Control;
 use crate::deploy::{deploy_stack, remove_stack};
+use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::stack_history::{self, Cause};
 use crate::store::{self, Meta, Node, Volume};
 use crate::testing::{Cluster, declared, node, stack_spec};
-use crate::volume_operation::backup::restore_point::{RestorePoint, VolumePoint};
 use crate::volume_operation::restore::reachable_node;
 use crate::volume_operation::{cancel, report, steps};
 

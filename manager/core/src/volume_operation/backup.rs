@@ -7,7 +7,6 @@ pub(super) mod begin;
 pub mod check;
 pub(crate) mod history;
 pub mod policy;
-pub mod restore_point;
 pub mod run;
 mod schedule;
 

@@ -15,7 +15,7 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::v1::{self, BackupJob, BackupRunPhase as Phase, BackupStatus, SavedState};
 use shoal_proto::{BackupId, Feature};
 
-pub(super) use volumes::{awaited, covered, is_in_scope, uncovered};
+pub(crate) use volumes::{awaited, covered, is_in_scope, uncovered};
 
 use super::policy;
 use crate::clock_random::{Context, earliest};
@@ -28,7 +28,7 @@ const MAX_ENDED_RUNS: usize = 2;
 /// Interval between checks of whether a postponed volume can be backed up.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Warning for a backup or restore in a cluster without a policy.
-pub(super) const VOLUMES_ONLY: &str = "the cluster has no backup policy, so this covers only \
+pub(crate) const VOLUMES_ONLY: &str = "the cluster has no backup policy, so this covers only \
     volumes with their own repository, and no revisions or images; see \"ctl backup policy set\"";
 
 /// The reason why a run cannot start or cannot save the state.
@@ -142,7 +142,7 @@ pub(crate) fn stamp(store: &Store, job: &mut BackupJob) {
     }
 }
 
-pub(super) fn follows_cluster_retention(store: &Store, own: &v1::BackupPolicy) -> bool {
+pub(crate) fn follows_cluster_retention(store: &Store, own: &v1::BackupPolicy) -> bool {
     policy::cluster_policy(store).is_some_and(|cluster| cluster.keep == own.keep)
 }
 

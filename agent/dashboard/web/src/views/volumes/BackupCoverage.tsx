@@ -5,6 +5,7 @@ import { plural } from "@/model/format";
 import { isHostPath } from "@/model/objects";
 import { Properties, Property } from "@/ui/Card";
 import { Notice } from "@/ui/states";
+import { Time } from "@/ui/text";
 
 const POLL_INTERVAL_MS = 15_000;
 
@@ -40,6 +41,9 @@ export function BackupSummary() {
         <Property name="Backup repository">{policy.repository?.location}</Property>
         <Property name="Backup schedule">
           <code>{policy.schedule}</code> ({policy.timeZone || "UTC"})
+        </Property>
+        <Property name="Last complete backup">
+          <Time value={coverage.backedUpAt} />
         </Property>
         <Property name="Covered">
           Cluster state, local images and {plural(covered, "volume")}

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::store::{Service, Store, Volume};
 use crate::volume::mounts;
+use crate::volume_operation::backup::run;
 
 /// Maximum number of gaps in a response.
 const MAX_GAPS: usize = 1000;
@@ -63,6 +64,7 @@ pub fn coverage(store: &Store) -> BackupCoverage {
         gaps.by_ref().take(MAX_GAPS).map(|(subject, reason)| BackupGap { subject, reason });
     BackupCoverage {
         policy: cluster_policy(store).cloned(),
+        backed_up_at: run::status(store).succeeded_at,
         covered,
         gaps: listed.collect(),
         omitted_gaps: u32::try_from(gaps.count()).unwrap_or(u32::MAX),

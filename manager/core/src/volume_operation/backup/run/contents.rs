@@ -38,7 +38,7 @@ pub fn repository(store: &Store) -> Option<ClusterRepositoryRequest> {
 ///
 /// Fails if the policy or the run's stack has been removed.
 pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
-    let keep = policy::cluster_policy(store).ok_or(RunError::NoPolicy)?.keep.clone();
+    let policy = Some(policy::cluster_policy(store).ok_or(RunError::NoPolicy)?.clone());
     let is_cluster = run.stack.is_empty();
     let mut stacks: Vec<&Stack> = store.stacks().map(|stack| &**stack).collect();
     stacks.retain(|stack| !stack.removing && (is_cluster || stack.spec.name == run.stack));
@@ -54,7 +54,7 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
     let job = SaveStateJob {
         repository: repository(store),
         backup: Some(summary(run, &stacks)),
-        keep,
+        policy,
         images: known.into_iter().map(|(image, _)| image).collect(),
         manifests: manifests.map(|one| (one.spec.name.clone(), one.data.to_vec())).collect(),
     };

@@ -8,9 +8,9 @@ use shoal_proto::volume::recovery_key::RecoveryKey;
 use shoal_proto::{PROTOCOL_VERSION, StackId};
 
 use super::*;
+use crate::restore_point::RestorePoint;
 use crate::store::{self, Volume};
 use crate::testing::{Cluster, node, service, stack};
-use crate::volume_operation::backup::restore_point::RestorePoint;
 use crate::{stack_history, volume_operation};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);

@@ -10,10 +10,10 @@ use shoal_proto::volume::snapshot::{self, SelectError};
 pub use select::select;
 use select::{describe_time, is_by};
 
-use super::run::{self, contents};
-use super::{PolicyError, policy};
 use crate::stack_history;
 use crate::store::{StackRevision, Store, Volume};
+use crate::volume_operation::backup::run::{self, contents};
+use crate::volume_operation::backup::{PolicyError, policy};
 
 /// The reason why there is no restore point.
 #[derive(Debug, thiserror::Error)]
