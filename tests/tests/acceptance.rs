@@ -4,6 +4,7 @@
 mod backup_faults;
 mod backup_pauses;
 mod backup_repositories;
+mod backup_runs;
 mod clone_from_backup;
 mod docker_builds;
 mod docker_compose;

@@ -1,0 +1,112 @@
+//! Backups of the cluster and of stacks with several nodes, users and kinds of images.
+
+use std::fs;
+
+use shoal_tests::{Agent, TestCluster, serial_guard, skip};
+
+use super::backup_faults::{signal, wait_for};
+use crate::data_safety::backup_runs::set_policy;
+use crate::data_safety::backups::{assert_fails, ctl, helper_of, in_volume};
+
+fn deploy(agent: &Agent, keys: &str) {
+    let text = format!(
+        "services: {{db: {{command: sleep 1000, stop_grace_period: 0s, volumes: ['data:/data'], {keys}}}}}\n\
+         volumes: {{data: }}"
+    );
+    agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", &text), "app"]);
+}
+
+/// Builds an image whose file `/name` has its name.
+fn build(agent: &Agent, name: &str) {
+    let dir = agent.dir().join("context");
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("name"), name).unwrap();
+    fs::write(dir.join("Dockerfile"), "FROM busybox\nCOPY name /\n").unwrap();
+    ctl(agent, 0, &format!("build -t {name} {}", dir.display()));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn a_new_leader_completes_the_backup() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let mut cluster = TestCluster::start(3, 0);
+    let leader = cluster.leader(&cluster.managers[0]).unwrap();
+    let other = (leader + 1) % 3;
+    let placement = format!("placement: {{constraints: [node.hostname==m{}]}}", other + 1);
+    deploy(&cluster.managers[other], &format!("image: busybox, deploy: {{{placement}}}"));
+    set_policy(&cluster.managers[other], "--keep last=1");
+    signal(&helper_of(&cluster.managers[leader], "--ignore-ctime"), "-STOP");
+    cluster.managers[leader].kill("-9");
+
+    let agent = &cluster.managers[other];
+    let list = || agent.ctl(&["backup", "ls", "--format", "{{.Volumes}} {{.Status}}"]).stdout;
+    wait_for("the backup is complete", || list() == "1 complete\n");
+    cluster.managers[leader].restart();
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn images_of_a_worker_and_of_the_registry_return_on_an_empty_host() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::start(1, 1);
+    let manager = &cluster.managers[0];
+    build(&cluster.workers[0], "unpinned");
+    build(manager, "cluster/unused");
+    ctl(manager, 0, "push cluster/unused");
+    let placement = "placement: {constraints: [node.hostname==w1]}";
+    deploy(manager, &format!("image: unpinned, pull_policy: never, deploy: {{{placement}}}"));
+    let key = manager.file("key", &set_policy(manager, "--keep last=1"));
+    let second = ctl(manager, 0, "backup run");
+    assert!(second.stderr.contains("Deleted expired backup"), "{second:?}");
+
+    let mut spare = Agent::on(cluster.switch.host(9), &["--name", "spare"]);
+    spare.restart();
+    let repository = manager.dir().join("backups");
+    ctl(&spare, 0, &format!("cluster restore {} --recovery-key-file {key}", repository.display()));
+    ctl(&spare, 0, "cluster drill");
+    assert_eq!(in_volume(&spare, "cat /name"), "unpinned");
+    assert_eq!(ctl(&spare, 0, "run --rm cluster/unused cat /name").stdout, "cluster/unused");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_api(1, 0);
+    let agent = &cluster.managers[0];
+    set_policy(agent, "--keep last=1");
+    deploy(agent, "image: busybox");
+    in_volume(agent, "echo saved >file");
+    let [own, other] = ["app", "other"]
+        .map(|stack| agent.create_token(stack, &["--role", "deployer", "--stack", stack]));
+    for (token, line, code) in [
+        (&own, "stack backup app", 0),
+        (&own, "backup ls app", 0),
+        (&own, "backup run", 1),
+        (&own, "backup ls", 1),
+        (&other, "stack backup app", 1),
+        (&other, "backup ls app", 1),
+    ] {
+        let done = agent.ctl_with_token(token, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(done.code, code, "{line}: {done:?}");
+    }
+
+    in_volume(agent, "echo newer >file");
+    let config = agent.dir().join("backups/_volumes/app_data/config");
+    let intact = fs::read(&config).unwrap();
+    fs::write(&config, vec![1; intact.len()]).unwrap();
+    assert_fails(agent, "stack backup app", "is incomplete: cannot back up app_data");
+    fs::write(&config, intact).unwrap();
+    let restored = ctl(agent, 0, "stack restore app --force");
+    assert!(restored.stderr.contains("skipping the newer backup"), "{restored:?}");
+    assert_eq!(in_volume(agent, "cat file"), "saved\n");
+}
