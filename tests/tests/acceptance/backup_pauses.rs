@@ -85,6 +85,19 @@ fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
         );
         assert_eq!(agent.running("app"), tasks);
     }
+
+    // A small volume of the same service is still captured.
+    let text = fs::read_to_string(agent.dir().join("app.yml")).unwrap();
+    let text = text
+        .replace("'data:/data'", "'data:/data', 'small:/small'")
+        .replace("{data: {", "{data: &both {")
+        .replace("stop: true}}", "}}, small: *both");
+    agent.must(&["stack", "deploy", "-f", &agent.file("app.yml", &text), "app"]);
+    agent.must(&BACKUP);
+    let listed = |name| agent.must(&["volume", "snapshots", name]);
+    let small = listed("app_small");
+    assert!(small.lines().count() == 2 && !small.contains("inconsistent"), "{small}");
+    assert_eq!(listed("app_data").matches("inconsistent").count(), 3);
 }
 
 #[test]

@@ -56,6 +56,16 @@ pub(crate) enum CaptureError {
 pub(super) struct Pair<'a> {
     pub(super) source: PathBuf,
     pub(super) mirror: &'a mut LocalMirror,
+    /// This volume's part of the disk space that [`approach`] has last asked for.
+    pub(super) needed_bytes: u64,
+    /// This volume's part of the estimate.
+    pub(super) elapsed: Duration,
+}
+
+impl<'a> Pair<'a> {
+    pub(super) fn new(source: PathBuf, mirror: &'a mut LocalMirror) -> Self {
+        Self { source, mirror, needed_bytes: 0, elapsed: Duration::ZERO }
+    }
 }
 
 /// What ends a capture early.
@@ -98,21 +108,21 @@ pub(super) fn approach(
     let check = || limits.check_canceled();
     let mut previous = Duration::MAX;
     loop {
-        let (started, mut changed, mut needed) = (Instant::now(), 0, 0);
+        let mut changed = 0;
         for pair in pairs.iter_mut() {
+            let started = Instant::now();
             let survey = pair.mirror.survey(&SafeDir::from_path(&pair.source)?, &check)?;
+            (pair.needed_bytes, pair.elapsed) = (survey.needed_bytes, started.elapsed());
             changed += survey.changed_bytes;
-            needed += survey.needed_bytes;
         }
-        let surveyed = started.elapsed();
-        make_room(job, needed)?;
+        make_room(job, pairs.iter().map(|pair| pair.needed_bytes).sum())?;
         if changed <= MAX_DEFERRED_BYTES {
-            return Ok(surveyed);
+            return Ok(pairs.iter().map(|pair| pair.elapsed).sum());
         }
-        let mut elapsed = Duration::ZERO;
         for pair in pairs.iter_mut() {
-            elapsed += pair.mirror.approach(&SafeDir::from_path(&pair.source)?, &check)?;
+            pair.elapsed = pair.mirror.approach(&SafeDir::from_path(&pair.source)?, &check)?;
         }
+        let elapsed: Duration = pairs.iter().map(|pair| pair.elapsed).sum();
         if elapsed < SHORT_PASS.min(limits.max_pause) || elapsed > previous / 2 {
             return Ok(elapsed.min(previous));
         }

@@ -30,7 +30,7 @@ pub(super) async fn fill(job: &Job) -> Result<(), StepError> {
         let mut mirrors = mirrors.collect::<io::Result<Vec<_>>>()?;
         let mut pairs = Vec::new();
         for (original, mirror) in originals.values().zip(&mut mirrors) {
-            pairs.push(Pair { source: job.current_dir(&original.name)?, mirror });
+            pairs.push(Pair::new(job.current_dir(&original.name)?, mirror));
         }
         copy(job, &mut pairs, limits)?;
         for ((name, original), root) in originals.iter().zip(&roots) {
@@ -52,7 +52,7 @@ fn copy(job: &Job, pairs: &mut [Pair<'_>], limits: &Limits) -> Result<(), Captur
     // Only the users of the originals that ask for it are paused.
     let (mut pausing, mut paused, mut live) = (job.clone(), Vec::new(), Vec::new());
     for (original, pair) in job.operation.originals.values().zip(pairs) {
-        let pair = Pair { source: pair.source.clone(), mirror: &mut *pair.mirror };
+        let pair = Pair::new(pair.source.clone(), pair.mirror);
         if original.policy.as_ref().is_some_and(|policy| policy.pause) {
             paused.push(pair);
         } else {

@@ -1,6 +1,7 @@
 //! The steps of a backup. No service waits for the repository: restic reads a local copy, or the
 //! files in use if no such copy can be made.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
@@ -19,14 +20,69 @@ const SCHEDULED_COPY_RETENTION: Duration = Duration::from_secs(8 * 24 * 3600);
 /// How long the local copy of any other volume is kept.
 const MANUAL_COPY_RETENTION: Duration = Duration::from_secs(3600);
 
-/// What restic reads.
-pub(super) enum Contents {
-    /// The volumes themselves, or a dump.
-    Direct,
-    /// A copy of each volume, in the order of their names.
-    Copies { copies: Vec<LocalCopy>, pause: Duration },
-    /// The volumes themselves, although the policy asks for a copy.
-    Inconsistent(CaptureError),
+/// What has been captured, by volume name. restic reads a volume without a copy directly.
+#[derive(Default)]
+pub(super) struct Contents {
+    copies: BTreeMap<String, LocalCopy>,
+    /// Why a volume has no copy, although its policy asks for one.
+    failures: BTreeMap<String, String>,
+    pause: Duration,
+}
+
+impl Contents {
+    /// Takes the copies of the previous backup, or creates empty copies.
+    fn with_copies(job: &Job) -> Self {
+        let mut contents = Self::default();
+        for (name, copy_id) in &job.step.volumes {
+            match job.local_copies.take(copy_id) {
+                Ok(copy) => drop(contents.copies.insert(name.clone(), copy)),
+                Err(error) => contents.discard(name.clone(), &CaptureError::from(error)),
+            }
+        }
+        contents
+    }
+
+    fn discard(&mut self, name: String, reason: &dyn std::error::Error) {
+        self.copies.remove(&name);
+        self.failures.insert(name, reason.to_string());
+    }
+
+    /// Runs `update`, and returns whether it has succeeded. Otherwise discards the copy that is to
+    /// blame, or all: a media library that does not fit must not spoil the database next to it.
+    fn try_update(&mut self, job: &Job, limits: &Limits, update: Update) -> bool {
+        let mut names: Vec<String> = self.copies.keys().cloned().collect();
+        let mut dirs = Vec::new();
+        for name in &names {
+            match job.current_dir(name) {
+                Ok(dir) => dirs.push(dir),
+                Err(error) => {
+                    self.discard(name.clone(), &error);
+                    return false;
+                }
+            }
+        }
+        let mut job = job.clone();
+        job.step.volumes.retain(|name, _| names.contains(name));
+        let pairs = dirs.into_iter().zip(self.copies.values_mut());
+        let mut pairs: Vec<_> = pairs.map(|(dir, copy)| Pair::new(dir, &mut copy.mirror)).collect();
+        let error = match update(&job, &mut pairs, limits) {
+            Ok(pause) => {
+                self.pause = pause;
+                return true;
+            }
+            Err(error) => error,
+        };
+        let largest = match error {
+            CaptureError::Space { .. } => (0..pairs.len()).max_by_key(|at| pairs[*at].needed_bytes),
+            CaptureError::Estimate { .. } => (0..pairs.len()).max_by_key(|at| pairs[*at].elapsed),
+            _ => None,
+        };
+        match largest {
+            Some(at) => self.discard(names.swap_remove(at), &error),
+            None => names.into_iter().for_each(|name| self.discard(name, &error)),
+        }
+        false
+    }
 }
 
 /// Runs a step of a backup. The step that reports results is the last.
@@ -34,45 +90,41 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
     let operation = &job.operation;
     let contents = match (operation.kind(), operation.phase()) {
         (Kind::Backup, _) if policy(job, job.volume())?.pause => {
-            update_copies(job, Vec::new(), |job, pairs, limits| {
+            update_copies(job, None, |job, pairs, limits| {
                 approach(job, pairs, limits)?;
                 capture::complete_paused(job, pairs, limits)
             })
             .await?
         }
-        (Kind::Backup, _) => Contents::Direct,
+        (Kind::Backup, _) => Contents::default(),
         // A leader with protocol version 9 has no step after the services have started again.
         (_, VolumePhase::Online) if operation.jobs.is_empty() => {
             return check_repositories(job).await.map(|()| String::new());
         }
-        _ if operation.jobs.is_empty() => Contents::Direct,
+        _ if operation.jobs.is_empty() => Contents::default(),
         _ if operation.captured => take_over(job).await?,
         (_, VolumePhase::Online) => {
             check_repositories(job).await?;
-            match update_copies(job, Vec::new(), approach).await? {
-                copies @ Contents::Copies { .. } => return hand_over(job, copies).await,
-                live => live,
+            let contents = update_copies(job, None, approach).await?;
+            if !contents.copies.is_empty() {
+                return hand_over(job, contents).await;
             }
+            contents
         }
         _ => {
-            let Contents::Copies { copies, .. } = take_over(job).await? else {
-                return Err(StepError::Restarted);
-            };
-            let completed = update_copies(job, copies, |_, pairs, limits| {
+            let completed = update_copies(job, Some(take_over(job).await?), |_, pairs, limits| {
                 capture::complete(pairs, limits, Some(Instant::now())).map(|()| Duration::ZERO)
             });
             return hand_over(job, completed.await?).await;
         }
     };
     let outcome = upload(job, &contents).await;
-    if let Contents::Copies { copies, .. } = contents {
-        for ((name, copy_id), copy) in job.step.volumes.iter().zip(copies) {
-            let period = match policy(job, name)?.schedule.is_empty() {
-                true => MANUAL_COPY_RETENTION,
-                false => SCHEDULED_COPY_RETENTION,
-            };
-            job.local_copies.keep(job.node(), copy_id, copy, period);
-        }
+    for (name, copy) in contents.copies {
+        let period = match policy(job, &name)?.schedule.is_empty() {
+            true => MANUAL_COPY_RETENTION,
+            false => SCHEDULED_COPY_RETENTION,
+        };
+        job.local_copies.keep(job.node(), &job.step.volumes[&name], copy, period);
     }
     outcome
 }
@@ -120,24 +172,13 @@ fn approach(job: &Job, pairs: &mut [Pair<'_>], limits: &Limits) -> Result<Durati
 /// Runs `update` on the copies of an earlier step, or else on those of the previous backup.
 async fn update_copies(
     job: &Job,
-    mut copies: Vec<LocalCopy>,
+    earlier: Option<Contents>,
     update: Update,
 ) -> Result<Contents, StepError> {
     capture::run(job, move |job, limits| {
-        for copy_id in job.step.volumes.values().skip(copies.len()) {
-            match job.local_copies.take(copy_id) {
-                Ok(copy) => copies.push(copy),
-                Err(error) => return Ok(Contents::Inconsistent(error.into())),
-            }
-        }
-        let mut pairs = Vec::new();
-        for (name, copy) in job.step.volumes.keys().zip(&mut copies) {
-            pairs.push(Pair { source: job.current_dir(name)?, mirror: &mut copy.mirror });
-        }
-        Ok(match update(job, &mut pairs, limits) {
-            Ok(pause) => Contents::Copies { copies, pause },
-            Err(reason) => Contents::Inconsistent(reason),
-        })
+        let mut contents = earlier.unwrap_or_else(|| Contents::with_copies(job));
+        while !contents.copies.is_empty() && !contents.try_update(job, limits, update) {}
+        Ok(contents)
     })
     .await
 }
@@ -145,15 +186,15 @@ async fn update_copies(
 /// Creates the snapshots, and returns the outcome in the format of protocol version 9. A failure
 /// does not skip the other volumes, unless each would wait for a server that does not answer.
 async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
-    let names: Vec<(usize, String)> = job.step.volumes.keys().cloned().enumerate().collect();
+    let names: Vec<String> = job.step.volumes.keys().cloned().collect();
     let mut outcome = Ok(String::new());
     for batch in names.chunks(MAX_UPLOADS) {
-        let saves: Vec<_> = batch.iter().map(|(at, name)| save(job, name, *at, contents)).collect();
+        let saves: Vec<_> = batch.iter().map(|name| save(job, name, contents)).collect();
         let saved = join_all(saves).await;
         let is_unreachable = saved
             .iter()
             .all(|one| matches!(one, Err(StepError::Backup(BackupError::Unreachable { .. }))));
-        for ((_, name), result) in batch.iter().zip(saved) {
+        for (name, result) in batch.iter().zip(saved) {
             outcome = outcome.and(result.map(|result| {
                 let lines = [vec![result.snapshot_id.clone()], result.warnings.clone()];
                 job.set_result(name, result);
@@ -167,22 +208,15 @@ async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
     outcome
 }
 
-async fn save(
-    job: &Job,
-    name: &str,
-    position: usize,
-    contents: &Contents,
-) -> Result<BackupResult, StepError> {
+async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult, StepError> {
     let backup = open(job, name)?;
-    let inconsistency = match contents {
-        Contents::Copies { copies, pause } => {
-            let saved = backup.save(Source::new(&copies[position].dir)).await?;
-            let pause = (!pause.is_zero()).then(|| proto_duration(*pause));
-            return Ok(BackupResult { pause, ..saved });
-        }
-        Contents::Inconsistent(reason) => reason.to_string(),
-        Contents::Direct => job.parameters(name)?.0.inconsistency.clone(),
-    };
+    if let Some(copy) = contents.copies.get(name) {
+        let saved = backup.save(Source::new(&copy.dir)).await?;
+        let pause = (!contents.pause.is_zero()).then(|| proto_duration(contents.pause));
+        return Ok(BackupResult { pause, ..saved });
+    }
+    let inconsistency =
+        contents.failures.get(name).unwrap_or(&job.parameters(name)?.0.inconsistency).clone();
     let volume = name.to_owned();
     let dir = job.blocking(move |job| job.current_dir(&volume)).await?;
     if policy(job, name)?.dump.is_some() {
