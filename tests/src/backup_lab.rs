@@ -1,12 +1,10 @@
-//! PostgreSQL with backups to an S3 server behind a slow link. Needs rclone 1.65 or later.
+//! PostgreSQL with backups to an S3 server behind a slow link.
 
-use std::fs;
 use std::time::Duration;
 
-use crate::{Agent, BackgroundProcess, Host, Switch, until};
+use crate::s3::S3Server;
+use crate::{Agent, Switch, until};
 
-const CREDENTIALS: [(&str, &str); 2] =
-    [("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "key-value")];
 /// Commits about 20 times per second, and logs each time. The checkpoints keep the large table's
 /// file changing.
 const WRITER: &str = "n=0; while sleep 0.05; do n=$((n+1)); \
@@ -15,9 +13,8 @@ const WRITER: &str = "n=0; while sleep 0.05; do n=$((n+1)); \
 
 /// One node with the service `app_db` and the volume `app_data`.
 pub struct BackupLab {
-    _server: BackgroundProcess,
     pub agent: Agent,
-    storage: Host,
+    storage: S3Server,
     _switch: Switch,
 }
 
@@ -26,17 +23,12 @@ impl BackupLab {
     #[must_use]
     pub fn start(file_system: &str, megabytes: u64) -> Self {
         let switch = Switch::new();
-        let (mut agent, storage) = (Agent::on(switch.host(1), &[]), switch.host(9));
+        let (mut agent, storage) =
+            (Agent::on(switch.host(1), &[]), S3Server::start(switch.host(9)));
         agent.format_sized_data(file_system, (2048 + 6 * megabytes) << 20);
         agent.restart();
         agent.import_packed("postgres");
-        let buckets = agent.dir().join("buckets");
-        fs::create_dir_all(buckets.join("backups")).unwrap();
-        let key = "--auth-key=key-id,key-value";
-        let server = storage
-            .start("rclone", &["serve", "s3", "--addr=:9000", key, buckets.to_str().unwrap()]);
-        until("rclone listens", || storage.run("ss", &["-ltn"]), |all| all.contains(":9000"));
-        let lab = Self { _server: server, agent, storage, _switch: switch };
+        let lab = Self { agent, storage, _switch: switch };
         lab.deploy("");
         lab.query(&format!(
             "create table log (at timestamptz); \
@@ -48,13 +40,8 @@ impl BackupLab {
         lab
     }
 
-    fn repository(&self) -> String {
-        format!("s3:http://{}:9000/backups", self.storage.address())
-    }
-
     /// Deploys the database with further `x-shoal-backup` keys.
     pub fn deploy(&self, settings: &str) {
-        let credentials = CREDENTIALS.map(|(name, value)| format!("{name}={value}\n")).concat();
         let text = format!(
             "services: {{db: {{image: postgres, user: postgres, stop_signal: SIGINT, \
              environment: [POSTGRES_PASSWORD=db], volumes: ['data:/var/lib/postgresql'], \
@@ -63,9 +50,9 @@ impl BackupLab {
              volumes: {{data: {{x-shoal-backup: {{repository: '{}', password_secret: key, \
              credentials_secret: s3, keep: {{last: 100}}, {settings}}}}}}}\n\
              secrets: {{key: {{file: {}}}, s3: {{file: {}}}}}",
-            self.repository(),
+            self.storage.repository(),
             self.agent.file("password", "password"),
-            self.agent.file("s3.env", &credentials),
+            self.agent.file("s3.env", &S3Server::credentials_file()),
         );
         self.agent.must(&["stack", "deploy", "-f", &self.agent.file("app.yml", &text), "app"]);
     }
@@ -92,9 +79,9 @@ impl BackupLab {
     pub fn restic(&self, args: &[&str]) {
         let mut restic = self.agent.host.command("restic");
         restic.current_dir(self.agent.dir().join("data/volumes/app_data/_data"));
-        restic.env("RESTIC_REPOSITORY", format!("{}/alone", self.repository()));
+        restic.env("RESTIC_REPOSITORY", format!("{}/alone", self.storage.repository()));
         restic.env("RESTIC_CACHE_DIR", self.agent.dir().join("cache"));
-        restic.env("RESTIC_PASSWORD", "password").envs(CREDENTIALS);
+        restic.env("RESTIC_PASSWORD", "password").envs(S3Server::CREDENTIALS);
         let output = restic.args(args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }

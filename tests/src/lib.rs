@@ -27,6 +27,7 @@ mod managers;
 mod private_files;
 mod receivers;
 mod registry;
+pub mod s3;
 pub mod sim;
 mod socket_relay;
 mod sshd;

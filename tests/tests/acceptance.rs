@@ -29,3 +29,4 @@ mod registry_throttling;
 mod service_discovery;
 mod socket_example;
 mod stack_restore;
+mod total_loss;

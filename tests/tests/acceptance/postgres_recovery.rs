@@ -2,8 +2,8 @@
 //! or its whole cluster.
 
 use std::collections::BTreeSet;
-use std::fs;
 
+use shoal_tests::s3::S3Server;
 use shoal_tests::{Agent, TestCluster, example, images_missing, serial_guard, skip, until};
 
 use crate::data_safety::backups::{PASSWORD, ctl};
@@ -35,7 +35,7 @@ fn assert_has_rows(agent: &Agent, expected: &BTreeSet<u32>) {
 }
 
 fn create_secrets(agent: &Agent) {
-    let credentials = "AWS_ACCESS_KEY_ID=key-id\nAWS_SECRET_ACCESS_KEY=key-value\n";
+    let credentials = &*S3Server::credentials_file();
     for (name, text) in
         [("db-password", "db"), ("backup-password", PASSWORD), ("backup-s3", credentials)]
     {
@@ -65,18 +65,8 @@ fn database_is_moved_twice_and_restored_from_s3() {
         return;
     }
     let mut cluster = TestCluster::with_separate_files(1, 2);
-    let (storage, buckets) = (cluster.switch.host(9), tempfile::tempdir().unwrap());
-    fs::create_dir(buckets.path().join("backups")).unwrap();
-    let serve = [
-        "serve",
-        "s3",
-        "--addr=:9000",
-        "--auth-key=key-id,key-value",
-        buckets.path().to_str().unwrap(),
-    ];
-    let _server = storage.start("rclone", &serve);
-    until("rclone listens", || storage.run("ss", &["-ltn"]), |sockets| sockets.contains(":9000"));
-    let repository = format!("s3:http://{}:9000/backups", storage.address());
+    let storage = S3Server::start(cluster.switch.host(9));
+    let repository = storage.repository();
 
     let manager = &cluster.managers[0];
     cluster.agents().into_iter().for_each(|agent| agent.import_packed("postgres"));
