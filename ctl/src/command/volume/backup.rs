@@ -57,6 +57,7 @@ impl VolumeRepository {
             location: self.repository.clone()?,
             password_secret: self.password_secret.clone()?,
             credentials_secret: self.credentials_secret.clone().unwrap_or_default(),
+            key_name: String::new(),
         })
     }
 
