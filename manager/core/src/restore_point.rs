@@ -165,7 +165,9 @@ impl RestorePoint {
         }
         // A load command may have been added or corrected since, when a restore needed it.
         let declared = policy::declared_for(current, volume).map(|(_, declared)| declared);
-        if let Some(now) = declared.filter(|now| now.load.is_some() && now.dump == policy.dump) {
+        if let Some(now) = declared
+            .filter(|now| now.load.is_some() && (policy.load.is_none() || now.dump == policy.dump))
+        {
             policy.load.clone_from(&now.load);
         }
         let is_retained = run::follows_cluster_retention(&self.store, &policy);

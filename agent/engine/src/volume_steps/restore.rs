@@ -4,27 +4,32 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use futures_util::future::try_join_all;
 use prost::Message;
 use rustix::fs::syncfs;
 use shoal_files::{SafeDir, atomic, mirror};
-use shoal_proto::v1::{BackupResult, DumpLoader};
+use shoal_proto::v1::{BackupResult, DumpLoader, VolumeSnapshot};
+use tokio::sync::Semaphore;
 
 use super::{Job, StepError};
 use crate::backup::{self, BackupError, Staged};
 
 /// The only file in the snapshot of a dump.
 const DUMP_FILE: &str = "dump";
+/// Maximum number of snapshots that one operation downloads at once.
+const MAX_DOWNLOADS: usize = 3;
 
 /// Downloads the snapshots, loads the dumps and syncs the result. Returns the first snapshot's ID.
 pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
     let marker = job.node().volumes.restored_marker(&job.operation.id);
     unless_restored(&marker, async {
         let (mut dirs, mut snapshots) = (BTreeMap::new(), Vec::new());
-        for name in job.step.volumes.keys() {
-            let (parameters, secrets) = job.parameters(name)?;
-            let dir = job.empty_staging_dir(name).await?;
-            snapshots.push((name, backup::restore(job.node(), parameters, secrets, &dir).await?));
+        let permits = Semaphore::new(MAX_DOWNLOADS);
+        let names = job.step.volumes.keys();
+        let downloads: Vec<_> = names.clone().map(|name| download(job, name, &permits)).collect();
+        for (name, (dir, snapshot)) in names.zip(try_join_all(downloads).await?) {
             dirs.insert(name.clone(), dir);
+            snapshots.push((name, snapshot));
         }
         // A database may need the files of the other volumes.
         for (name, snapshot) in &snapshots {
@@ -45,6 +50,19 @@ pub(super) async fn stage(job: &Job) -> Result<String, StepError> {
         job.blocking(move |_| finish_restore(dirs.into_values(), &marker, first)).await
     })
     .await
+}
+
+/// Fills a volume's staging directory. Returns the directory and the snapshot.
+async fn download(
+    job: &Job,
+    name: &str,
+    permits: &Semaphore,
+) -> Result<(PathBuf, VolumeSnapshot), StepError> {
+    let _permit = permits.acquire().await;
+    let (parameters, secrets) = job.parameters(name)?;
+    let dir = job.empty_staging_dir(name).await?;
+    let snapshot = backup::restore(job.node(), parameters, secrets, &dir).await?;
+    Ok((dir, snapshot))
 }
 
 /// Replaces a staged dump with the files of the database that has loaded it. Returns any warning.

@@ -15,7 +15,6 @@ use crate::stack_history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
 use crate::upgrade::cluster_protocol;
 use crate::volume::mounts;
-use crate::volume_operation::backup::policy;
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
 use crate::volume_operation::{epoch, node_name};
 
@@ -75,6 +74,7 @@ pub fn start(
     }
     restore::fill_batch(&next, fills, &status.id, context, changes)?;
     status.volumes = changes.as_slice().iter().filter_map(|one| describe(store, one)).collect();
+    status.warnings.extend(host_path_warning(&status.volumes));
     let plan = Some(plan);
     changes.create(context, Restore { id, meta: Meta::default(), status: status.clone(), plan });
     Ok(status)
@@ -182,15 +182,7 @@ fn fill_for(
     let former =
         reachable_node(store, old).filter(|id| is_active(id) && (old.per_node || old.is_path()));
     let node = reachable_node(store, &volume).or(fallback.filter(|_| !old.per_node)).or(former);
-    let mut job = saved.job.clone();
-    // The command may have been added or corrected since the backup.
-    if let Some(((_, now), then)) = policy::declared(store, &volume.source).zip(job.policy.as_mut())
-        && now.load.is_some()
-        && (then.load.is_none() || now.dump == then.dump)
-    {
-        then.load.clone_from(&now.load);
-    }
-    Fill { volume, job, node }
+    Fill { volume, job: saved.job.clone(), node }
 }
 
 /// Returns whether the stack's restore may replace a volume. It never changes another stack's data.
@@ -241,5 +233,18 @@ fn describe(store: &Store, change: &Change) -> Option<RestoredVolume> {
         snapshot: operation.job(&volume.name)?.snapshot.clone(),
         node: node_name(store, &operation.target_node_id),
         operation_id: operation.id.clone(),
+    })
+}
+
+/// Names the host paths that are replaced, because a project directory may hold uncommitted work.
+fn host_path_warning(volumes: &[RestoredVolume]) -> Option<String> {
+    let paths = volumes.iter().filter(|volume| volume.name.starts_with('/'));
+    let paths: Vec<_> = paths.map(|path| format!("{} on {}", path.name, path.node)).collect();
+    (!paths.is_empty()).then(|| {
+        format!(
+            "this replaces all files in {}, including later edits; on that node, \"ctl volume ls \
+             --filter stale=true\" then lists the old files, and \"ctl volume inspect\" locates them",
+            paths.join(", ")
+        )
     })
 }
