@@ -3,6 +3,8 @@
 
 mod select;
 
+use std::collections::BTreeSet;
+
 use shoal_proto::Timestamp;
 use shoal_proto::v1::{BackupJob, BackupPolicy, BackupRunVolume, BackupSummary, VolumeSnapshot};
 use shoal_proto::volume::snapshot::{self, SelectError};
@@ -113,6 +115,10 @@ impl RestorePoint {
         let specs = point.revision.snapshot.services.iter().flat_map(|one| &one.spec);
         let images = specs.flat_map(|spec| &spec.task).flat_map(contents::images_of);
         point.images = images.map(|(name, _)| name.to_owned()).collect();
+        let tags: BTreeSet<_> = point.images.iter().filter(|name| !name.contains('@')).collect();
+        point.warnings.extend(tags.iter().map(|name| {
+            format!("image {name} has no digest, so a node that has this tag uses its own image")
+        }));
         for entry in run.volumes.iter().filter(|one| one.revisions.contains_key(stack)) {
             point.add_volume(current, entry)?;
         }

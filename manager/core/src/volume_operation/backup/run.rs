@@ -194,9 +194,13 @@ fn advance(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> v1::BackupRun {
+    // Volumes that are created during the run are added before the state, which has their services.
+    if run.phase() < Phase::State && !run.volumes.iter().any(v1::BackupRunVolume::is_pending) {
+        let added = volumes::unlisted(store, &run);
+        run.volumes.extend(added);
+    }
     match run.phase() {
         Phase::Queued => {
-            run.volumes = volumes::plan(store, &run);
             run.warnings.extend(uncovered(store, &run.stack));
             run.set_phase(Phase::Volumes);
         }

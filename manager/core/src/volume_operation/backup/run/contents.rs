@@ -53,7 +53,7 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
         });
     let job = SaveStateJob {
         repository: repository(store),
-        backup: Some(summary(run, &stacks)),
+        backup: Some(summary(store, run, &stacks)),
         policy,
         images: known.into_iter().map(|(image, _)| image).collect(),
         manifests: manifests.map(|one| (one.spec.name.clone(), one.data.to_vec())).collect(),
@@ -61,8 +61,10 @@ pub fn of(store: &Store, run: &BackupRun) -> Result<Contents, RunError> {
     Ok(Contents { job, unresolved })
 }
 
-fn summary(run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
-    let failed = || run.volumes.iter().filter(|one| !one.error.is_empty());
+fn summary(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> BackupSummary {
+    let late = super::volumes::unlisted(store, run);
+    let failed =
+        || run.volumes.iter().chain(&late).filter(|one| one.result.is_none() && !one.skipped);
     let results = || run.volumes.iter().flat_map(|one| &one.result);
     let names = || stacks.iter().map(|stack| stack.spec.name.clone());
     let is_incomplete = |name: &String| failed().any(|one| one.revisions.contains_key(name));

@@ -10,7 +10,7 @@ use shoal_proto::{PROTOCOL_VERSION, StackId};
 use super::*;
 use crate::restore_point::RestorePoint;
 use crate::store::{self, Volume};
-use crate::testing::{Cluster, node, service, stack};
+use crate::testing::{Cluster, node, service, stack, task_spec_of};
 use crate::{stack_history, volume_operation};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -37,15 +37,21 @@ fn cluster(own: Option<BackupPolicy>) -> Cluster {
     }
     for (number, name, owner) in [(1, "a", 1), (2, "b", 1), (3, "c", 1), (4, "d", 2)] {
         let stack = Some(StackId::from_bits(owner));
-        cluster.put(store::Service { stack, ..service(number, name, 1) });
-        cluster.commit(|_, context, changes| {
-            let mut volume = Volume::new(name, context);
-            volume.relocate(&node(owner), volume.copy_id.clone(), VolumeState::Ready);
-            volume.add_user(name, None, "/data");
-            changes.create(context, volume);
-        });
+        let mut user = store::Service { stack, ..service(number, name, 1) };
+        task_spec_of(&mut user).container.get_or_insert_default().image = "app@sha256:0".into();
+        cluster.put(user);
+        add_volume(&mut cluster, name, name, owner);
     }
     cluster
+}
+
+fn add_volume(cluster: &mut Cluster, name: &str, user: &str, host: u128) {
+    cluster.commit(|_, context, changes| {
+        let mut volume = Volume::new(name, context);
+        volume.relocate(&node(host), volume.copy_id.clone(), VolumeState::Ready);
+        volume.add_user(user, None, "/data");
+        changes.create(context, volume);
+    });
 }
 
 fn request(cluster: &mut Cluster, stack: &str) -> String {
@@ -175,4 +181,19 @@ fn a_deploy_during_a_run_does_not_pair_new_code_with_old_data() {
     cluster.put(store::Stack { revision: 2, ..stack(1, "app") });
     let point = complete(&mut cluster);
     assert_eq!((point.revision.id.number, point.warnings.len()), (1, 1));
+}
+
+#[test]
+fn a_volume_that_is_created_during_a_run_is_saved_or_reported() {
+    let mut cluster = cluster(None);
+    request(&mut cluster, "other");
+    request(&mut cluster, "");
+    settle(&mut cluster);
+    cluster.put(service(9, "z", 1));
+    add_volume(&mut cluster, "e", "z", 1);
+    back_up_volumes(&mut cluster);
+    add_volume(&mut cluster, "f", "d", 2);
+    let backup = contents::of(&cluster.store, running(&cluster.store).unwrap()).unwrap().job.backup;
+    assert!(backup.unwrap().lacks_part_of("other"));
+    assert_eq!(runs_of(&cluster.store, "").next().unwrap().volumes.len(), 5);
 }

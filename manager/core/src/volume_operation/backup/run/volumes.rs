@@ -82,9 +82,11 @@ fn record<'a>(store: &'a Store, entry: &BackupRunVolume) -> Option<&'a Arc<Volum
     store.volume(entry.volume_id.parse().ok()?)
 }
 
-/// Lists the volumes of a run in the order of their backups.
-pub(super) fn plan(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
+/// Returns the volumes that a run must have and does not list, in the order of their backups.
+pub(super) fn unlisted(store: &Store, run: &BackupRun) -> Vec<BackupRunVolume> {
     let mut volumes = covered(store, &run.stack);
+    let listed: BTreeSet<&String> = run.volumes.iter().map(|one| &one.volume_id).collect();
+    volumes.retain(|(one, _)| !one.is_unwritten() && !listed.contains(&one.id.to_string()));
     // A dump needs a database that has not just been stopped. A stop also covers the volumes of the
     // same services that need only a pause.
     volumes.sort_by_key(|(one, policy)| (policy.dump.is_none(), !policy.stop, one.name.clone()));
