@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use shoal_proto::Feature;
 use shoal_proto::VolumeId;
-use shoal_proto::protocol::Feature;
 use shoal_proto::v1::{
     BackupJob, BackupPolicy, VolumeOperation, VolumeOperationKind as Kind, VolumePhase, VolumeState,
 };

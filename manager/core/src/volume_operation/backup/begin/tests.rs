@@ -1,6 +1,6 @@
 //! Tests of the group of a backup and the order of its steps.
 
-use shoal_proto::protocol::PROTOCOL_VERSION;
+use shoal_proto::PROTOCOL_VERSION;
 use shoal_proto::v1::{
     BackupDump, BackupRepository, BackupResult, PayloadKind, PayloadSpec, ReportVolumeStepRequest,
     StackSpec, StackVolume, VolumeUser,
