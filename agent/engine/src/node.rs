@@ -45,6 +45,7 @@ use crate::host::opaque_arc::Handle;
 use crate::log_shipper::LogShipper;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
+use crate::volume::local_copies::LocalCopies;
 
 pub(crate) use cluster_view::ClusterView;
 pub use docker_sockets::DockerSockets;
@@ -104,6 +105,8 @@ pub struct Shared {
     pub ports: Ports,
     /// The volumes on this node.
     pub volumes: Volumes,
+    /// The copies of volumes that backups have left for the next backup.
+    pub(crate) local_copies: LocalCopies,
     /// Running volume operations by ID, or `None` until a manager has sent them.
     pub(crate) volume_steps: watch::Sender<Option<BTreeMap<String, VolumeStep>>>,
     pub(crate) writable_dirs: WritableDirStore,

@@ -8,6 +8,7 @@ mod anonymous;
 mod external_data;
 mod external_mount;
 mod identity;
+pub(crate) mod local_copies;
 mod location;
 mod mount_args;
 mod options;

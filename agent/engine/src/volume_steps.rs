@@ -11,7 +11,6 @@ mod copy;
 mod data;
 mod error;
 mod job;
-mod local_copies;
 mod restore;
 mod run;
 mod save;
@@ -34,7 +33,6 @@ pub(crate) use chunks::Chunks;
 pub(crate) use error::StepError;
 pub(crate) use job::Job;
 use job::OperationState;
-use local_copies::LocalCopies;
 
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
@@ -57,7 +55,6 @@ pub struct VolumeSteps {
     /// State by operation ID.
     states: Arc<Mutex<BTreeMap<String, Arc<OperationState>>>>,
     reads: Quota<NodeId>,
-    local_copies: LocalCopies,
 }
 
 impl VolumeSteps {
@@ -65,8 +62,7 @@ impl VolumeSteps {
     pub fn new(standalone: StandaloneContainers, tls: ClientTls) -> Self {
         crate::backup::remove_leftovers(&standalone.node().data_dir);
         let reads = Quota::new(MAX_READS, MAX_READS_PER_NODE);
-        let local_copies = LocalCopies::new(&standalone.node().data_dir);
-        Self { standalone, tls, states: Arc::default(), reads, local_copies }
+        Self { standalone, tls, states: Arc::default(), reads }
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -80,7 +76,6 @@ impl VolumeSteps {
             standalone: self.standalone.clone(),
             tls: Arc::clone(&self.tls),
             progress: Arc::clone(&state.progress),
-            local_copies: self.local_copies.clone(),
             step,
             operation,
             state,

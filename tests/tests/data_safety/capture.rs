@@ -41,4 +41,8 @@ fn busy_volumes_of_a_service_are_captured_at_one_instant() {
     assert!(wal > 0 && (wal..=wal + 1).contains(&data), "{data} and {wal} writes");
     assert!(in_volume(&agent, "cat a").len() > data);
     assert_eq!(agent.running("app"), tasks);
+
+    let copies = || fs::read_dir(agent.dir().join("data/captures")).unwrap().count();
+    ctl(&agent, 0, "system prune --force");
+    assert_eq!(copies(), 0);
 }

@@ -25,6 +25,7 @@ use crate::host::opaque_arc::Handle;
 use crate::log_shipper::LogShipper;
 use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
+use crate::volume::local_copies::LocalCopies;
 
 /// Configuration for a [`Node`].
 pub struct NodeConfig {
@@ -142,6 +143,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         userns: UsernsPolicy::from_setting(config.userns_remap.as_deref())
             .map_err(|error| anyhow::anyhow!("userns-remap: {error}"))?,
         ports,
+        local_copies: LocalCopies::new(&config.data_dir),
         volumes: Volumes::open(config.data_dir.join("volumes"))?,
         volume_steps: watch::Sender::default(),
         writable_dirs: written.context("cannot open the list of container-writable directories")?,

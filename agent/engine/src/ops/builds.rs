@@ -222,12 +222,15 @@ impl BuildOps {
         request: PruneBuildCacheRequest,
     ) -> Result<PruneBuildCacheResponse, OpError> {
         let PruneBuildCacheRequest { all, until, keep_bytes } = request;
+        // `system prune` frees all of the node's caches with this call.
+        let is_unfiltered = until.is_none() && keep_bytes == 0;
+        let copies = if is_unfiltered { self.node.local_copies.prune().await } else { 0 };
         let default_cutoff = || SystemTime::now().checked_sub(CACHE_RETENTION).filter(|_| !all);
         let until = until.as_ref().map(system_time).or_else(default_cutoff);
         let pruned =
             self.node.images.prune_build_cache(PruneSteps { until, keep_bytes }, all).await;
         let (removed, freed_bytes) = pruned.map_err(|error| OpError::Failed(error.to_string()))?;
-        Ok(PruneBuildCacheResponse { removed, freed_bytes })
+        Ok(PruneBuildCacheResponse { removed, freed_bytes: freed_bytes + copies })
     }
 }
 

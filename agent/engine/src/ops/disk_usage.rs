@@ -32,7 +32,10 @@ pub(crate) async fn disk_usage(
 
     let container_total =
         total(&containers, |container| (!is_stopped(container), container.size_rw.unwrap_or(0)));
-    let volume_total = total(&volumes, |volume| (!volume.used_by.is_empty(), volume.size));
+    let mut volume_total = total(&volumes, |volume| (!volume.used_by.is_empty(), volume.size));
+    let copies = ops.standalone.node().local_copies.size().await;
+    volume_total.size_bytes += copies;
+    volume_total.reclaimable_bytes += copies;
     let mut build_cache_total = total(&build_cache, |entry| (entry.in_use, entry.size_bytes));
     // Entries in use already count toward the images.
     build_cache_total.size_bytes = build_cache_total.reclaimable_bytes;

@@ -14,7 +14,7 @@ use shoal_files::SafeDir;
 use shoal_files::free_space::spare_bytes;
 use shoal_files::mirror::LocalMirror;
 use shoal_proto::api::time::std_duration;
-use shoal_proto::v1::BackupPolicy;
+use shoal_proto::v1::{BackupPolicy, Mount, Task};
 use shoal_runtime::RuntimeError;
 use tokio_util::sync::CancellationToken;
 
@@ -136,7 +136,7 @@ fn make_room(job: &Job, needed: u64) -> Result<(), CaptureError> {
         if needed <= spare {
             return Ok(());
         }
-        if !job.local_copies.evict_one() {
+        if job.node().local_copies.evict_one().is_none() {
             return Err(CaptureError::Space { needed, spare });
         }
     }
@@ -144,8 +144,27 @@ fn make_room(job: &Job, needed: u64) -> Result<(), CaptureError> {
 
 /// Returns the containers that can write to the job's volumes, and whether each has processes.
 fn writers(job: &Job) -> BTreeMap<String, bool> {
-    let ids = job.step.volumes.keys().flat_map(|name| job.writers(name));
-    ids.map(|id| (id.clone(), !job.node().runtime.processes(&id).is_empty())).collect()
+    let (tasks, mut ids) = (crate::task::all(job.node()), Vec::new());
+    for name in job.step.volumes.keys() {
+        let is_reader =
+            |id: &String| tasks.iter().any(|task| task.id == *id && only_reads(task, name));
+        ids.extend(job.writers(name).into_iter().filter(|id| !is_reader(id)));
+    }
+    ids.into_iter().map(|id| (id.clone(), !job.node().runtime.processes(&id).is_empty())).collect()
+}
+
+/// Returns whether all of a task's mounts of a named volume are known to be read-only.
+fn only_reads(task: &Task, name: &str) -> bool {
+    let Some(spec) = task.spec.as_ref().filter(|spec| spec.volumes_from.is_empty()) else {
+        return false;
+    };
+    let is_volume = |mount: &&Mount| {
+        mount.source == name
+            || task.volume_claims.iter().any(|one| one.name == name && one.target == mount.target)
+    };
+    let mounts = spec.container.iter().flat_map(|container| &container.mounts);
+    let mounts: Vec<&Mount> = mounts.filter(is_volume).collect();
+    !name.starts_with('/') && !mounts.is_empty() && mounts.iter().all(|mount| mount.read_only)
 }
 
 /// Fails if a running container would have to wait for longer than the limit.

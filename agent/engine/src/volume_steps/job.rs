@@ -11,7 +11,6 @@ use tokio::sync::{Mutex, Notify};
 
 use super::StepError;
 use super::archive::Upload;
-use super::local_copies::LocalCopies;
 use super::save::Contents;
 use crate::node::Node;
 use crate::standalone::StandaloneContainers;
@@ -39,7 +38,6 @@ pub(crate) struct Job {
     pub(crate) operation: VolumeOperation,
     /// Number of bytes processed, which clients display.
     pub(crate) progress: Arc<AtomicU64>,
-    pub(super) local_copies: LocalCopies,
     pub(super) tls: super::ClientTls,
     pub(super) state: Arc<OperationState>,
 }

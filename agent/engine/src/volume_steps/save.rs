@@ -9,9 +9,9 @@ use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::{BackupPolicy, BackupResult, VolumeOperationKind as Kind, VolumePhase};
 
 use super::capture::{self, CaptureError, Limits, Pair};
-use super::local_copies::LocalCopy;
 use super::{Job, StepError};
 use crate::backup::{Backup, BackupError, Source};
+use crate::volume::local_copies::LocalCopy;
 
 /// Maximum number of an operation's volumes for which restic runs at the same time.
 const MAX_UPLOADS: usize = 3;
@@ -34,7 +34,7 @@ impl Contents {
     fn with_copies(job: &Job) -> Self {
         let mut contents = Self::default();
         for (name, copy_id) in &job.step.volumes {
-            match job.local_copies.take(copy_id) {
+            match job.node().local_copies.take(copy_id) {
                 Ok(copy) => drop(contents.copies.insert(name.clone(), copy)),
                 Err(error) => contents.discard(name.clone(), &CaptureError::from(error)),
             }
@@ -124,7 +124,7 @@ pub(super) async fn back_up(job: &Job) -> Result<String, StepError> {
             true => MANUAL_COPY_RETENTION,
             false => SCHEDULED_COPY_RETENTION,
         };
-        job.local_copies.keep(job.node(), &job.step.volumes[&name], copy, period);
+        job.node().local_copies.keep(&job.node().volumes, &job.step.volumes[&name], copy, period);
     }
     outcome
 }

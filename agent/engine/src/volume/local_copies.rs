@@ -16,18 +16,19 @@ use shoal_files::SafeDir;
 use shoal_files::mirror::LocalMirror;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::node::Node;
+use super::Volumes;
+use crate::directory_size::dir_size;
 
 /// The parent of all copies, in the data directory.
 const DIR: &str = "captures";
 /// Copies are kept only while this share of the disk and of its inodes is free.
 const MIN_FREE_PERCENT: u64 = 25;
-const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A copy of a volume, which is deleted on drop.
-pub(super) struct LocalCopy {
-    pub(super) dir: PathBuf,
-    pub(super) mirror: LocalMirror,
+pub(crate) struct LocalCopy {
+    pub(crate) dir: PathBuf,
+    pub(crate) mirror: LocalMirror,
 }
 
 impl Drop for LocalCopy {
@@ -47,7 +48,7 @@ struct Kept {
 
 /// The copies that no backup is using. Clones share their state.
 #[derive(Clone)]
-pub(super) struct LocalCopies {
+pub(crate) struct LocalCopies {
     dir: PathBuf,
     /// By the identity of the volume's current copy.
     kept: Arc<Mutex<BTreeMap<String, Kept>>>,
@@ -55,7 +56,7 @@ pub(super) struct LocalCopies {
 
 impl LocalCopies {
     /// Starts deleting the copies of an earlier agent.
-    pub(super) fn new(data_dir: &Path) -> Self {
+    pub(crate) fn new(data_dir: &Path) -> Self {
         let dir = data_dir.join(DIR);
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
         let leftovers: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -66,7 +67,7 @@ impl LocalCopies {
     }
 
     /// Takes the kept copy of a volume, or creates an empty copy.
-    pub(super) fn take(&self, copy_id: &str) -> io::Result<LocalCopy> {
+    pub(crate) fn take(&self, copy_id: &str) -> io::Result<LocalCopy> {
         if let Some(kept) = self.kept.lock().remove(copy_id) {
             return Ok(kept.copy);
         }
@@ -80,8 +81,8 @@ impl LocalCopies {
     }
 
     /// Keeps a copy for `period`, while its volume is on this node and the disk has room.
-    pub(super) fn keep(&self, node: &Node, copy_id: &str, copy: LocalCopy, period: Duration) {
-        let (all, id, records) = (self.clone(), copy_id.to_owned(), node.volumes.records());
+    pub(crate) fn keep(&self, volumes: &Volumes, copy_id: &str, copy: LocalCopy, period: Duration) {
+        let (all, id, records) = (self.clone(), copy_id.to_owned(), volumes.records());
         let started = Instant::now();
         let evict = async move {
             while started.elapsed() < period
@@ -98,10 +99,25 @@ impl LocalCopies {
         kept.insert(copy_id.to_owned(), Kept { copy, _eviction });
     }
 
-    /// Deletes a kept copy, and blocks until its space is free. Returns whether there was one.
-    pub(super) fn evict_one(&self) -> bool {
-        let evicted = self.kept.lock().pop_first();
-        evicted.inspect(|(_, kept)| remove(&kept.copy.dir)).is_some()
+    /// Deletes a kept copy, if there is one, and returns its size in bytes. Blocks.
+    pub(crate) fn evict_one(&self) -> Option<u64> {
+        let (_, kept) = self.kept.lock().pop_first()?;
+        let bytes = dir_size(&kept.copy.dir, || true);
+        remove(&kept.copy.dir);
+        Some(bytes)
+    }
+
+    /// Deletes all kept copies, and returns their size in bytes.
+    pub(crate) async fn prune(&self) -> u64 {
+        let all = self.clone();
+        let evict = move || std::iter::from_fn(|| all.evict_one()).sum::<u64>();
+        shoal_spawn::blocking(evict).await.unwrap_or_default()
+    }
+
+    /// Returns the size of all copies in bytes, including blocks that are shared through reflinks.
+    pub(crate) async fn size(&self) -> u64 {
+        let dir = self.dir.clone();
+        shoal_spawn::blocking(move || dir_size(&dir, || true)).await.unwrap_or_default()
     }
 }
 
