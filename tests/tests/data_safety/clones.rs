@@ -27,7 +27,7 @@ fn second_stack_is_refused_and_a_clone_has_its_own_data() {
     }
     let agent = Agent::start();
     agent.import_busybox();
-    agent.file("token", "hush");
+    let _ = agent.file("token", "hush");
     let (file, state) = (agent.file("compose.yml", COMPOSE), agent.file("state.txt", ""));
     let deploy = |stack| format!("stack deploy -f {file} --monitor 0s {stack}");
     ctl(&agent, &deploy("live"));

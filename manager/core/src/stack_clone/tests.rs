@@ -183,6 +183,7 @@ fn clone_leaves_foreign_networks_and_runs_no_cron_job() {
         let job = ReplicatedJobMode { max_concurrent: 1, total_completions: 1 };
         let db = declared(&mut spec, "db");
         db.mode.get_or_insert_default().mode = Some(service_mode::Mode::ReplicatedJob(job));
+        (db.update, db.rollback) = (None, None);
         db.schedule = Some(Schedule { cron: "@hourly".into(), ..Default::default() });
         deploy(&mut cluster, spec).unwrap();
         clone_as(&mut cluster, "stage").unwrap();
