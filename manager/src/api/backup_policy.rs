@@ -1,6 +1,6 @@
 //! The `BackupPolicies` service: the cluster's backup policy and its recovery key.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::Store;
@@ -16,6 +16,8 @@ use super::Api;
 use super::cluster::cluster;
 use super::error::not_found;
 
+/// Time after which a directory, which may be a stalled network mount, counts as unreachable.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `statfs(2)` types of NFS, CIFS, SMB2, Ceph, 9P, GFS2, OCFS2, Lustre and FUSE.
 const NETWORK_FILESYSTEMS: [u32; 9] = [
     0x6969,
@@ -40,8 +42,9 @@ impl BackupPolicies for Api {
         let new_key = RecoveryKey::from_random(*DataKey::generate().bytes());
         let mut update = PolicyUpdate::new(&before, request.get_ref(), &new_key, SystemTime::now())
             .map_err(to_status)?;
+        update.network_directory =
+            update.location.starts_with('/') && test_directory(&update.location).await?;
         let is_empty = self.test_location(&update).await?;
-        update.network_directory = is_network_directory(update.location.clone()).await;
         let ((), store) = self
             .change(|store, context, changes| {
                 if policy::config(store) != policy::config(&before) {
@@ -127,15 +130,23 @@ impl Api {
     }
 }
 
-async fn is_network_directory(location: String) -> bool {
-    // The type of `f_type` depends on the architecture.
-    let is_network = |found: rustix::fs::StatFs| {
-        NETWORK_FILESYSTEMS.map(i128::from).contains(&(i128::from(found.f_type) & 0xffff_ffff))
+/// Checks that `location` is a writable directory. Returns whether it is on a network filesystem.
+async fn test_directory(location: &str) -> Result<bool, Status> {
+    let path = format!("{location}/");
+    let check = shoal_spawn::blocking(move || {
+        rustix::fs::access(path.as_str(), rustix::fs::Access::WRITE_OK)?;
+        // The type of `f_type` depends on the architecture.
+        rustix::fs::statfs(path.as_str()).map(|found| i128::from(found.f_type) & 0xffff_ffff)
+    });
+    let problem = match tokio::time::timeout(DIRECTORY_TIMEOUT, check).await {
+        Ok(Ok(Ok(kind))) => return Ok(NETWORK_FILESYSTEMS.map(i128::from).contains(&kind)),
+        Ok(Ok(Err(rustix::io::Errno::NOENT))) => {
+            "does not exist; create or mount it on every node".to_owned()
+        }
+        Ok(Ok(Err(error))) => format!("is not writable: {error}"),
+        _ => "does not respond; check its mount".to_owned(),
     };
-    let check = move || {
-        location.starts_with('/') && rustix::fs::statfs(location.as_str()).is_ok_and(is_network)
-    };
-    shoal_spawn::blocking(check).await.unwrap_or(false)
+    Err(refused(format!("the directory {location} on the leader {problem}")))
 }
 
 fn find_key(
