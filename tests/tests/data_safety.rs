@@ -5,7 +5,7 @@ pub(crate) mod backups;
 mod bind_mounts;
 mod capture;
 mod clones;
-mod dumps;
+pub(crate) mod dumps;
 mod host_data;
 mod lifecycle;
 pub(crate) mod moves;

@@ -30,6 +30,7 @@ use crate::store::{
 pub(crate) const GIB: i64 = 1 << 30;
 
 /// A store with a test clock and ID generator.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) store: Store,
     pub(crate) now: SystemTime,

@@ -4,7 +4,8 @@ use std::thread;
 
 use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, until};
 
-use crate::data_safety::backups::{assert_fails, ctl};
+use crate::data_safety::backups::{assert_fails, ctl, in_volume};
+use crate::data_safety::dumps::with_dump;
 
 /// The client logs what it finds when it starts. The load is slow enough to be interrupted.
 const STACK: &str = r#"
@@ -82,4 +83,19 @@ fn dump_files_and_revision_return_despite_the_loss_of_the_leader_and_a_node() {
     assert_log(manager, "staging", "v3 200000\n");
     let file = ctl(manager, 0, "volume restore shop_data --as sql --no-load");
     assert!(file.stderr.contains("is a dump that was not loaded"), "{file:?}");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn failed_load_neither_stops_the_stack_nor_changes_its_data() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = with_dump();
+    let before = in_volume(&agent, "hostname; cat rows; rm /logs/ok");
+    assert_fails(&agent, "stack restore app --force", "/logs/ok");
+    assert_eq!(in_volume(&agent, "hostname; cat rows; touch /logs/ok"), before);
+    ctl(&agent, 0, "stack restore app --force");
+    assert_eq!(in_volume(&agent, "cat rows"), "seed\nsaved\n");
 }

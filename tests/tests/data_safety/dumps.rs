@@ -4,7 +4,7 @@ use std::fs;
 
 use shoal_tests::{Agent, serial_guard, skip};
 
-use super::backups::{PASSWORD, assert_fails, ctl, in_volume};
+use super::backups::{PASSWORD, ctl, in_volume};
 
 /// Like the official images, this database is healthy while it initializes, runs the init scripts
 /// once, and only then listens. It saves loaded rows when it stops.
@@ -38,12 +38,8 @@ configs: {seed: {content: "seed\n"}}
 secrets: {key: {file: password}}
 "#;
 
-#[test]
-fn one_command_loads_a_dump_and_a_failed_load_changes_nothing() {
-    let _turn = serial_guard();
-    if skip() {
-        return;
-    }
+/// Returns an agent whose database has the rows `seed` and `saved` in a dump, and the row `newer`.
+pub(crate) fn with_dump() -> Agent {
     let agent = Agent::start();
     agent.import_busybox();
     let repository = agent.dir().join("backups");
@@ -54,13 +50,18 @@ fn one_command_loads_a_dump_and_a_failed_load_changes_nothing() {
     ctl(&agent, 0, &format!("stack deploy -d -f {file} app"));
     in_volume(&agent, "until [ -s rows ]; do sleep 0.05; done; echo saved >>rows");
     ctl(&agent, 0, "volume backup app_data");
-    let container = in_volume(&agent, "echo newer >>rows; hostname");
+    in_volume(&agent, "echo newer >>rows; touch /logs/ok");
+    agent
+}
 
-    assert_fails(&agent, "volume restore app_data --force", "/logs/ok");
-    let found = in_volume(&agent, "hostname; cat rows; touch /logs/ok");
-    assert_eq!(found, container + "seed\nsaved\nnewer\n");
-
-    ctl(&agent, 0, "stack restore app --force");
+#[test]
+fn one_command_loads_a_dump() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = with_dump();
+    ctl(&agent, 0, "volume restore app_data --force");
     assert_eq!(in_volume(&agent, "cat rows; ls /logs"), "seed\nsaved\nok\n");
-    assert!(ctl(&agent, 0, "volume ls -q --filter stale=true").stdout.contains("app_data"));
+    assert!(ctl(&agent, 0, "volume ls -q").stdout.contains("app_data.stale"));
 }

@@ -242,8 +242,8 @@ fn host_path_warning(volumes: &[RestoredVolume]) -> Option<String> {
     let paths: Vec<_> = paths.map(|path| format!("{} on {}", path.name, path.node)).collect();
     (!paths.is_empty()).then(|| {
         format!(
-            "this replaces all files in {}, including later edits; on that node, \"ctl volume ls \
-             --filter stale=true\" then lists the old files, and \"ctl volume inspect\" locates them",
+            "this replaces all files in {}, including later edits; \"ctl volume ls\" on that node then \
+             lists the old files as path-*.stale-N, and \"ctl volume inspect\" locates them",
             paths.join(", ")
         )
     })

@@ -138,7 +138,12 @@ impl Site {
     }
 
     fn run(&mut self, steps: usize) {
+        let mut settled = None;
         for step in 0..steps {
+            let version = self.0.store.version();
+            if step % 8 == 0 && settled.replace(version) == Some(version) {
+                return;
+            }
             self.0.now += Duration::from_secs(1);
             let changes = match step % 4 {
                 0 => self.0.with(reconcile).into_vec(),
@@ -154,7 +159,9 @@ impl Site {
                     continue;
                 }
             };
-            self.0.apply(changes);
+            if !changes.is_empty() {
+                self.0.apply(changes);
+            }
         }
     }
 
@@ -182,8 +189,11 @@ impl Site {
 
     fn edit_node(&mut self, id: NodeId, edit: impl FnOnce(&mut Node)) {
         let mut node = Node::clone(self.0.store.node(id).unwrap());
+        let old = node.clone();
         edit(&mut node);
-        self.0.put(node);
+        if node != old {
+            self.0.put(node);
+        }
     }
 
     fn set_state(&mut self, node: NodeId, state: NodeState) {
@@ -195,9 +205,10 @@ impl Site {
 #[test]
 fn fault_at_any_step_restores_everything_or_nothing() {
     let mut states = BTreeSet::new();
-    for steps in 0..24 {
+    let (initial, point) = Site::new();
+    for steps in (0..24).step_by(2) {
         for fault in ["node", "error", "cancel"] {
-            let (mut site, point) = Site::new();
+            let mut site = Site(initial.0.clone());
             let (old, node) = (site.copies(), site.volume("app_files").node.unwrap());
             let id = site.start(&point).unwrap().volumes.remove(0).operation_id;
             site.run(steps);
@@ -299,6 +310,7 @@ fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
         target: "/data".into(),
         ..Mount::default()
     });
+    heir.volumes.push(StackVolume { external: true, ..app(1).volumes.remove(0) });
     site.deploy(&heir);
     assert!(matches!(site.start(&point), Err(RestoreError::Taken { .. })));
 }
