@@ -178,16 +178,17 @@ impl RestorePoint {
         }
         let is_retained = run::follows_cluster_retention(&self.store, &policy);
         let mut point = VolumePoint::new(volume, policy, self.store.instance());
-        if let Some(result) = entry.result.as_ref().filter(|_| is_retained) {
+        if let Some(result) =
+            entry.result.as_ref().filter(|one| is_retained && one.inconsistency.is_empty())
+        {
             (point.job.snapshot, point.created_at) = (result.snapshot_id.clone(), entry.started_at);
-            self.warnings.extend((!result.inconsistency.is_empty()).then(|| inconsistent(volume)));
         }
         self.volumes.push(point);
         Ok(())
     }
 
-    /// Chooses among `snapshots` for the volume at `index`, whose snapshot the backup does not
-    /// guarantee. `at` and `id` are the user's selection.
+    /// Chooses among `snapshots` for the volume at `index`, for which the backup guarantees no
+    /// consistent snapshot. `at` and `id` are the user's selection.
     ///
     /// # Errors
     ///
@@ -195,7 +196,7 @@ impl RestorePoint {
     pub fn choose(
         &mut self,
         index: usize,
-        mut snapshots: Vec<VolumeSnapshot>,
+        snapshots: Vec<VolumeSnapshot>,
         at: Option<Timestamp>,
         id: &str,
     ) -> Result<(), PointError> {
@@ -205,24 +206,32 @@ impl RestorePoint {
         let is_exact = snapshots.iter().any(is_of_run) || self.backup.is_none() && !id.is_empty();
         let selected = self.backup.as_ref().filter(|_| !id.is_empty());
         let limit = at.or(selected.and_then(|backup| backup.created_at));
-        snapshots
-            .retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
+        let mut fitting = snapshots.clone();
+        fitting.retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
         let volume = &point.volume;
-        if snapshots.is_empty() {
+        if fitting.is_empty() {
             return Err(PointError::NoSnapshot(volume.name.clone()));
         }
-        let chosen = snapshot::select(&snapshots, "", &point.job.instance)
+        let chosen = snapshot::select(&fitting, "", &point.job.instance)
             .map_err(|error| PointError::Snapshot(volume.name.clone(), error))?;
         if !is_exact {
             let time = describe_time(chosen.created_at);
             self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
         }
-        self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume)));
+        self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume, chosen, &snapshots)));
         (point.job.snapshot, point.created_at) = (chosen.id.clone(), chosen.created_at);
         Ok(())
     }
 }
 
-fn inconsistent(volume: &Volume) -> String {
-    format!("the snapshot of {volume} was taken while it was in use, and may be inconsistent")
+/// Warns of the inconsistent snapshot `chosen`, and names the last consistent snapshot before it.
+fn inconsistent(volume: &Volume, chosen: &VolumeSnapshot, all: &[VolumeSnapshot]) -> String {
+    let earlier = all.iter().take_while(|one| one.id != chosen.id);
+    let last = earlier.filter(|one| !one.inconsistent && one.instance == chosen.instance).last();
+    let alternative = last.map_or("no earlier snapshot is consistent".to_owned(), |one| {
+        format!("the last consistent snapshot is {:.8} ({})", one.id, describe_time(one.created_at))
+    });
+    format!(
+        "the snapshot of {volume} was taken while in use and may be inconsistent; {alternative}"
+    )
 }

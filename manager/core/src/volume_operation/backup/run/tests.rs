@@ -155,8 +155,16 @@ fn missed_times_start_one_run_that_leaves_a_volume_to_its_own_schedule() {
     let created_at = Some(cluster.now.into());
     let listed = vec![VolumeSnapshot { id: "own".into(), created_at, ..Default::default() }];
     point.choose(0, listed.clone(), Some((cluster.now - DAY).into()), "").unwrap_err();
-    point.choose(0, listed, None, "").unwrap();
+    point.choose(0, listed.clone(), None, "").unwrap();
     assert_eq!((snapshots(&point)[0], point.warnings.len()), ("own", 1));
+
+    let live = VolumeSnapshot { id: "live".into(), inconsistent: true, ..listed[0].clone() };
+    point.choose(0, [listed, vec![live]].concat(), None, "").unwrap();
+    assert!(
+        point.warnings[2].contains("the last consistent snapshot is own"),
+        "{:?}",
+        point.warnings
+    );
 }
 
 #[test]
