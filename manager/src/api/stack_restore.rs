@@ -24,6 +24,15 @@ impl Api {
             ));
         }
         let point = self.restore_point(&request.stack, request.at, &request.backup).await?;
+        if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
+            && backup.incomplete_stacks.contains(&request.stack)
+        {
+            return Err(Status::failed_precondition(format!(
+                "{}; to restore what it has, use --backup {:.12}",
+                point.warnings.join("; "),
+                backup.id
+            )));
+        }
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let requester =
             Requester { author: self.author(), access: deployer.map(|one| &one.access) };
