@@ -42,12 +42,13 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     // All hosts see this directory, as they would a network filesystem.
     let dir = m1.dir().display().to_string();
     fs::create_dir(format!("{dir}/backups")).unwrap();
-    m1.file("conf", "setting");
+    _ = m1.file("conf", "setting");
     ctl(m1, 0, &format!("stack deploy -f {} --monitor 0s app", m1.file("app.yml", COMPOSE)));
     in_volume(m1, "echo old >f");
     shell(m1, "app_web", "echo upload >/up/f");
     ctl(m1, 0, "cluster update --autolock=true");
     ctl(m1, 0, &format!("backup policy set {dir}/backups"));
+    ctl(m1, 0, "backup run");
     in_volume(m1, "echo newest >f");
     ctl(m1, 0, "volume backup app_data");
     let key = m1.file("key", &ctl(m1, 0, "backup key").stdout);
@@ -75,8 +76,8 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     assert_eq!(shell(m1, "app_web", "cat /up/f"), "upload\n");
     assert_eq!(in_volume(m1, "cat f"), "newest\n");
 
-    cluster.workers[0].power_off();
-    cluster.managers[0].power_off();
+    cluster.workers[0].kill("-9");
+    cluster.managers[0].kill("-9");
     fs::remove_dir_all(format!("{dir}/up")).unwrap();
     fs::remove_file(format!("{dir}/conf")).unwrap();
     ctl(&spare, 0, "cluster resume");

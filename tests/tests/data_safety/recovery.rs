@@ -19,7 +19,7 @@ fn restored_file_pauses_backups_and_notifiers_until_it_is_resumed() {
     ctl(&original, 0, &format!("cluster backup {file}"));
     assert_fails(&original, "cluster drill", "was not restored");
     assert_fails(&original, &format!("cluster restore {file}"), "has services");
-    original.power_off();
+    original.kill("-9");
 
     let mut spare = Agent::on(Host::new(), &["--name", "spare", "--restore", &file]);
     let receiver = HttpReceiver::default();

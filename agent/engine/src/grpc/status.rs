@@ -35,7 +35,7 @@ impl From<OpError> for Status {
             OpError::ExecNotFound(id) => {
                 Self::not_found(message).with_object(NotFound, "exec", &id)
             }
-            OpError::NotRunning | OpError::TaskNotRunning(_) => {
+            OpError::Isolated | OpError::NotRunning | OpError::TaskNotRunning(_) => {
                 Self::failed_precondition(message).with_object(NotRunning, "container", "")
             }
             OpError::Paused => {

@@ -35,6 +35,8 @@ pub enum OpError {
     NetworkInUse { name: String, users: Vec<String> },
     #[error("no exec {0} in the container")]
     ExecNotFound(String),
+    #[error("a restored cluster pushes no image until \"ctl cluster resume\"")]
+    Isolated,
     #[error("the container is not running")]
     NotRunning,
     /// A service's task is not running. The message says how to replace it.

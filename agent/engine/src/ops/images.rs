@@ -45,6 +45,15 @@ impl ImageOps {
         let node = standalone.node().clone();
         Self { images: node.images.clone(), node, standalone }
     }
+
+    /// Keeps a drill, whose tasks may have the Docker socket, from writing to a registry.
+    fn check_push(&self) -> Result<(), OpError> {
+        if crate::container::isolation::is_active(&self.node) {
+            Err(OpError::Isolated)
+        } else {
+            Ok(())
+        }
+    }
 }
 
 /// Records an image event. Delete and untag events are recorded by the managers, with their reason.
@@ -189,6 +198,7 @@ impl ImageOps {
         &self,
         request: v1::CreateImageIndexRequest,
     ) -> Result<v1::CreateImageIndexResponse, OpError> {
+        self.check_push()?;
         let name = Reference::from_str(&request.reference)?;
         let images = request
             .images
@@ -244,6 +254,7 @@ impl ImageOps {
         request: v1::PushImageRequest,
     ) -> Result<OpStream<PushImageProgress>, OpError> {
         use push_image_progress::Progress;
+        self.check_push()?;
         let v1::PushImageRequest { reference, registry_auth, by_digest, reader } = request;
         let reference = Reference::from_str(&reference)?;
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);

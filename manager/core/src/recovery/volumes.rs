@@ -91,12 +91,16 @@ pub fn choose_snapshot(
         // Release 0.1 records no owner.
         .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
     let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
+    let is_own =
+        |one: &VolumeSnapshot| chosen.is_some_and(|chosen| chosen.instance == one.instance);
+    let inconsistency = match newest(&|one| !one.inconsistent && is_own(one) && is_in_time(one)) {
+        Some(one) => format!("it is inconsistent; the last consistent snapshot is {:.8}", one.id),
+        None => "it is inconsistent, and there is no consistent snapshot".to_owned(),
+    };
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let (state, message) = match chosen {
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
-        Some(one) if one.inconsistent => {
-            (State::Pending, "the files were in use during the backup")
-        }
+        Some(one) if one.inconsistent => (State::Pending, inconsistency.as_str()),
         Some(_) => (State::Pending, ""),
         None if volume.services().next().is_none() => {
             (State::Unspecified, "unused, and has no backup")
@@ -271,7 +275,9 @@ fn complete(
     if recovery.mode() == RecoveryMode::Drill
         && let Some((old, node)) = record(store, entry).zip(successor(store, recovery, entry))
     {
-        entry.message = format!("into the local volume {}", substitute.name);
+        let separator = if entry.message.is_empty() { "" } else { "; " };
+        entry.message =
+            format!("{}{separator}the drill uses volume {}", entry.message, substitute.name);
         if !old.storage.shared {
             let mut new = (**old).clone();
             let state = if old.is_path() { VolumeState::Ready } else { VolumeState::Reset };
