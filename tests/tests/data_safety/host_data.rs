@@ -37,7 +37,8 @@ fn unmounted_or_replaced_data_is_rejected_until_it_is_adopted() {
     });
     for (service, volume) in [("t_a", "t_disk"), ("t_b", "t_plain")] {
         ctl(m1, &format!("volume adopt {volume} --node m1"));
-        ctl(m1, &format!("service restart {service}"));
-        expect(m1, service, "/d/f", "");
+        ctl(m1, &format!("service restart -d {service}"));
     }
+    expect(m1, "t_a", "/d/f", "");
+    expect(m1, "t_b", "/d/f", "");
 }

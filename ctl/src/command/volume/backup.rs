@@ -214,6 +214,7 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
                 "The services that use {name} will restart on the snapshot. The present data is \
                  kept as a stale copy."
             ));
+            super::records::note_replaced_paths([&name]);
             confirm::accept(&format!("replace volume {name}"), args.force)?;
             client.control.restore_volume(RestoreVolumeRequest { replace: true, ..request }).await?
         }
