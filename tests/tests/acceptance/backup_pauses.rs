@@ -6,6 +6,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use shoal_tests::backup_lab::BackupLab;
+use shoal_tests::bench_stats::processes;
 use shoal_tests::{Agent, images_missing, serial_guard, skip, timeout_multiplier, until};
 
 use crate::data_safety::backups::{ctl, deploy, helper_of, in_volume};
@@ -41,9 +42,11 @@ fn paused_service_resumes_if_the_agent_hangs_or_dies() {
     if skip() {
         return;
     }
-    for (fault, limit) in [("-STOP", "max_pause: 8s"), ("-KILL", "max_pause: 10m")] {
+    for (fault, limit, has_watchdog) in
+        [("-STOP", "8s", true), ("-KILL", "10m", true), ("-STOP", "10m", false)]
+    {
         let (mut agent, repository) = start();
-        deploy(&agent, &repository, limit);
+        deploy(&agent, &repository, &format!("max_pause: {limit}"));
         in_volume(&agent, "seq 10000 | xargs touch");
         let (pid, tasks) = (agent.pid().to_string(), agent.running("app"));
         let mut client = Command::new(shoal_tests::binary("ctl"));
@@ -55,9 +58,16 @@ fn paused_service_resumes_if_the_agent_hangs_or_dies() {
         }
         signal(&pid, fault);
         assert!(fault == "-KILL" || is_paused(&agent));
-        until("the service resumes", || is_paused(&agent), |is_paused| !is_paused);
+        if has_watchdog {
+            until("the service resumes", || is_paused(&agent), |is_paused| !is_paused);
+        } else {
+            let group = agent.cgroups().remove(0);
+            let words = ["shoal-unpause", group.file_name().unwrap().to_str().unwrap()];
+            signal(&processes(&words)[0].to_string(), "-KILL");
+        }
         agent.kill("-9");
         agent.restart();
+        until("the service runs after a restart", || is_paused(&agent), |is_paused| !is_paused);
         client.wait().unwrap();
         until("the same task runs", || agent.running("app"), |now| *now == tasks);
     }
@@ -98,18 +108,25 @@ fn backup_is_live_and_inconsistent_if_the_pause_or_the_copy_does_not_fit() {
     let small = listed("app_small");
     assert!(small.lines().count() == 2 && !small.contains("inconsistent"), "{small}");
     assert_eq!(listed("app_data").matches("inconsistent").count(), 3);
+
+    // Its copy is kept until the disk fills.
+    let copies = || fs::read_dir(agent.dir().join("data/captures")).unwrap().count();
+    until("one local copy is kept", copies, |count| *count == 1);
+    in_volume(&agent, "dd if=/dev/zero of=large bs=1M count=230");
+    until("the local copy is deleted", copies, |count| *count == 0);
 }
 
 #[test]
 #[ignore = "make acceptance"]
-fn stalled_upload_keeps_no_service_stopped_and_its_copy_gives_way() {
+fn stalled_upload_keeps_no_service_stopped() {
     let _turn = serial_guard();
     if skip() {
         return;
     }
-    let (agent, repository) = start();
-    deploy(&agent, &repository, "stop: true");
-    in_volume(&agent, "echo saved >state");
+    let agent = Agent::start();
+    agent.import_busybox();
+    deploy(&agent, agent.dir().to_str().unwrap(), "stop: true");
+    in_volume(&agent, "echo saved >state; dd if=/dev/urandom of=large bs=1M count=100");
     let tasks = agent.running("app");
     scope(|scope| {
         let backup = scope.spawn(|| agent.expect_exit(0, &BACKUP));
@@ -123,10 +140,6 @@ fn stalled_upload_keeps_no_service_stopped_and_its_copy_gives_way() {
     });
     assert!(!ctl(&agent, 0, "events --since 1h --until 0s").stdout.contains("unschedulable"));
 
-    let copies = || fs::read_dir(agent.dir().join("data/captures")).unwrap().count();
-    assert_eq!(copies(), 1);
-    in_volume(&agent, "dd if=/dev/zero of=large bs=1M count=230");
-    until("the local copy is deleted", copies, |count| *count == 0);
     ctl(&agent, 0, "volume restore --force app_data");
     assert_eq!(in_volume(&agent, "cat state"), "saved\n");
 }

@@ -151,8 +151,8 @@ impl StandaloneContainers {
         }
     }
 
-    /// Unpauses containers left paused by an interrupted commit. Task containers are never paused
-    /// for any other reason.
+    /// Unpauses containers left paused by an interrupted commit or backup. Task containers are never
+    /// paused for any other reason.
     fn unpause_interrupted(&self) {
         let runtime = &self.node().runtime;
         let is_paused_by_user = |id: &String| {

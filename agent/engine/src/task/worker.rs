@@ -297,7 +297,7 @@ impl Worker {
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
-                // An interrupted commit may have left the container paused.
+                // An interrupted commit or backup may have left the container paused.
                 if self.node.runtime.is_paused(&self.task.id)
                     && let Err(error) = self.node.runtime.pause(&self.task.id, false)
                 {
