@@ -35,7 +35,8 @@ impl From<OpError> for Status {
             OpError::ExecNotFound(id) => {
                 Self::not_found(message).with_object(NotFound, "exec", &id)
             }
-            OpError::Isolated | OpError::NotRunning | OpError::TaskNotRunning(_) => {
+            OpError::Isolated => Self::failed_precondition(message),
+            OpError::NotRunning | OpError::TaskNotRunning(_) => {
                 Self::failed_precondition(message).with_object(NotRunning, "container", "")
             }
             OpError::Paused => {
