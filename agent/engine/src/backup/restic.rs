@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_proto::v1::BackupSecrets;
 use shoal_runtime::ConsoleEvent;
 
@@ -110,6 +111,14 @@ impl<'a> Restic<'a> {
 
     /// Creates `dir` but not its parent, which may be on a disk that is not mounted.
     async fn create_dir(&self, dir: &Path) -> Result<(), BackupError> {
+        // The directory of all volumes is below the location that the operator has created.
+        if let Some(volumes) = dir.parent().filter(|parent| parent.ends_with(VOLUME_REPOSITORIES)) {
+            Self::create_one_dir(volumes).await?;
+        }
+        Self::create_one_dir(dir).await
+    }
+
+    async fn create_one_dir(dir: &Path) -> Result<(), BackupError> {
         match tokio::fs::DirBuilder::new().mode(0o700).create(dir).await {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
