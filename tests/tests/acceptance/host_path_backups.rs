@@ -52,7 +52,7 @@ fn project_returns_without_its_source_tree() {
 
     ctl(m1, "stack rm t");
     on_host(m1, "rm -r /srv/t");
-    assert_mentions(&ctl(m1, "stack restore t --force"), &["uncommitted work", "/srv/t/conf"]);
+    assert_mentions(&ctl(m1, "stack restore t --force"), &["later edits", "/srv/t/conf"]);
     expect(m1, "t_web", "/d/f /d/db/f /f /c/f", &"saved".repeat(4));
     assert_eq!(on_host(m1, describe), saved);
 

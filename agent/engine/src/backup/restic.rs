@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_proto::v1::BackupSecrets;
+use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_runtime::ConsoleEvent;
 
 use super::locks::LocalLocks;

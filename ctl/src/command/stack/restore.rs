@@ -12,7 +12,6 @@ use shoal_proto::v1::{
 };
 
 use crate::client::Client;
-use crate::command::volume::records::note_replaced_paths;
 use crate::stream_resume::with_retry;
 use crate::ui::rollout_progress::{WaitOptions, awaited, watch_rollout};
 use crate::ui::{confirm, output, time};
@@ -107,7 +106,6 @@ fn print_plan(restore: &StackRestore) -> anyhow::Result<()> {
             volume.name, volume.snapshot, volume.node
         ))?;
     }
-    note_replaced_paths(restore.volumes.iter().map(|volume| &volume.name));
     output::warnings(&restore.warnings);
     Ok(())
 }

@@ -214,7 +214,12 @@ pub(super) async fn restore(client: &mut Client, args: Restore) -> anyhow::Resul
                 "The services that use {name} will restart on the snapshot. The present data is \
                  kept as a stale copy."
             ));
-            super::records::note_replaced_paths([&name]);
+            if name.starts_with('/') {
+                output::note(
+                    "This replaces all files in the path, including later edits. On its node, \"ctl \
+                     volume ls --filter stale=true\" then lists the old files.",
+                );
+            }
             confirm::accept(&format!("replace volume {name}"), args.force)?;
             client.control.restore_volume(RestoreVolumeRequest { replace: true, ..request }).await?
         }

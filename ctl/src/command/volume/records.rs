@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::v1::{ClusterVolume, ListClusterVolumesRequest};
-use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use tonic::Status;
 
 use crate::client::Client;
-use crate::ui::{confirm, output};
 
 pub(crate) async fn list(client: &mut Client) -> Result<Vec<ClusterVolume>, Status> {
     client.list(ListClusterVolumesRequest::default()).await
@@ -44,18 +42,4 @@ pub(crate) fn used_by(services: &[String]) -> String {
         [] => String::new(),
         services => format!(", used by {}", services.join(", ")),
     }
-}
-
-/// Lists the host paths among the targets of a restore, and says where their present files go.
-pub(crate) fn note_replaced_paths<'a>(names: impl IntoIterator<Item = &'a String>) {
-    let paths: Vec<String> =
-        names.into_iter().filter(|name| name.starts_with('/')).cloned().collect();
-    if paths.is_empty() {
-        return;
-    }
-    confirm::list("Host paths that are replaced, including any .git and uncommitted work", paths);
-    output::note(format!(
-        "Their present files become the volumes path-*.stale-N; see \"ctl volume ls --all-nodes\". \
-         On another disk than the agent's, they stay in {RESTORE_DIR_PREFIX}* next to or in the path."
-    ));
 }
