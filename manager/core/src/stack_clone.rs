@@ -54,6 +54,9 @@ pub enum CloneError {
     /// Two volumes of the original would get the same name.
     #[error("two volumes would both be copied to {0}; give one another key in the compose file")]
     SameVolume(String),
+    /// The backup of the described volume or path has failed.
+    #[error("the backup has no snapshot of {0}; choose a complete backup from \"ctl backup ls\"")]
+    NoSnapshot(String),
     /// The original does not exist.
     #[error(transparent)]
     Lookup(#[from] LookupError),

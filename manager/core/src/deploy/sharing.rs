@@ -74,9 +74,13 @@ pub(super) fn check<'a>(
         }
         let mut services: Vec<String> = others.iter().map(|one| one.spec.name.clone()).collect();
         services.sort();
+        // A mount that is added to one service names the volume on purpose, and has no declaration.
+        let is_declared = stack.volumes.iter().any(|one| one.name == name);
         let remedy = match name.starts_with('/') {
             true => "for a separate copy of a stack, use \"ctl stack clone\"",
-            false if own.is_empty() => return Err(DeployError::SharedVolume { name, services }),
+            false if own.is_empty() && is_declared => {
+                return Err(DeployError::SharedVolume { name, services });
+            }
             false => "if that is intended, declare it \"external: true\" in all stacks but one",
         };
         warnings.push(format!(

@@ -14,6 +14,7 @@ use crate::lookup;
 use crate::store::{Changes, Object, Service, Store, Volume};
 use crate::volume::describe;
 use crate::volume::mounts::{self, FIRST_SLOT};
+use crate::volume_operation::backup::policy;
 use crate::volume_operation::restore::{self, Fill};
 use crate::volume_operation::start_copy;
 
@@ -44,10 +45,13 @@ impl Original<'_> {
         self.backup?.volumes.iter().find(|one| one.volume.id == record.id).map(|one| &one.job)
     }
 
-    /// Returns whether there is anything to copy for `record`.
+    /// Returns whether the clone must receive the data of `record`.
     pub(super) fn has_data(&self, record: &Volume) -> bool {
         match self.backup {
-            Some(_) => self.job(record).is_some(),
+            Some(_) => {
+                self.job(record).is_some()
+                    || !record.is_unwritten() && policy::has_policy(self.store, record)
+            }
             // The data of an import, or of another clone, may still be on its way.
             None => !record.is_unwritten() || record.operation.is_some(),
         }
@@ -85,6 +89,9 @@ pub(super) fn fill(
     let (mut fills, mut by_node) = (Vec::new(), BTreeMap::<Option<NodeId>, Vec<Pair>>::new());
     for (old, volume) in pairs {
         let Some(mut job) = original.job(&old).cloned() else {
+            if original.backup.is_some() {
+                return Err(CloneError::NoSnapshot(old.to_string()));
+            }
             by_node.entry(old.node).or_default().push((old, volume));
             continue;
         };

@@ -1,8 +1,9 @@
 //! Tests of clones, and of stacks that share volumes.
 
 use shoal_proto::v1::{
-    AlertCondition, ClusterState, ContainerSpec, Mount, MountType, PortSpec, ReplicatedJobMode,
-    Schedule, ServiceSpec, StackVolume, VolumeOptions, VolumeReplicas, VolumeState, service_mode,
+    self, AlertCondition, ClusterState, ContainerSpec, Mount, MountType, PortSpec,
+    ReplicatedJobMode, Schedule, ServiceSpec, StackVolume, VolumeOptions, VolumeReplicas,
+    VolumeState, service_mode,
 };
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
@@ -219,6 +220,39 @@ fn no_slot_starts_without_its_data() {
         .unwrap();
     assert_eq!(obstacle(&cluster, 1), "");
     assert!(obstacle(&cluster, 2).contains("stage_v0.slot2 did not receive"));
+}
+
+#[test]
+fn backup_that_lacks_a_covered_volume_is_refused() {
+    let (mut cluster, mut spec) = (cluster(), project("live", &["pgdata"]));
+    let secret = Some(v1::PayloadSpec { name: "key".into(), ..Default::default() });
+    spec.payloads.push(v1::StackPayload {
+        key: "key".into(),
+        spec: secret,
+        data: b"x".into(),
+        ..Default::default()
+    });
+    let repository = Some(v1::BackupRepository {
+        location: "/backups".into(),
+        password_secret: "key".into(),
+        ..Default::default()
+    });
+    spec.volumes[0].backup = Some(v1::BackupPolicy { repository, ..Default::default() });
+    deploy(&mut cluster, spec).unwrap();
+    write(&mut cluster, "pgdata", None);
+    let point = RestorePoint {
+        backup: None,
+        store: cluster.store.clone(),
+        revision: stack_history::as_running(&cluster.store, "live").unwrap(),
+        volumes: Vec::new(),
+        images: Vec::new(),
+        warnings: Vec::new(),
+    };
+    let wanted = CloneStackRequest { name: "stage".into(), ..Default::default() };
+    let refused = request(&mut cluster, |store, context, changes| {
+        create(store, &wanted, Some(&point), None, context, changes)
+    });
+    assert!(matches!(refused, Err(CloneError::NoSnapshot(_))), "{refused:?}");
 }
 
 #[test]
