@@ -92,7 +92,10 @@ impl Api {
         Ok(VolumeSnapshots {
             snapshots,
             instance: store.instance().to_owned(),
-            history: volume.map(|volume| volume.history().to_owned()).unwrap_or_default(),
+            history: match source.volume.as_str() {
+                CLUSTER_REPOSITORY => store.instance().to_owned(),
+                _ => volume.map(|volume| volume.history().to_owned()).unwrap_or_default(),
+            },
             warnings: errors.iter().map(|status| status.message().to_owned()).collect(),
         })
     }

@@ -67,6 +67,8 @@ fn failures_leave_the_service_running_on_its_data() {
     }
     assert_fails(&agent, &format!("{restore} 0123456789"), "0 snapshots match");
 
+    // Otherwise, the restore would make room by deleting the local copy that the backup has left.
+    ctl(&agent, 0, "system prune -f");
     let filler = agent.dir().join("data/filler");
     let disk = rustix::fs::statvfs(agent.dir().join("data")).unwrap();
     fs::write(&filler, vec![1; (disk.f_bavail * disk.f_frsize) as usize - (25 << 20)]).unwrap();

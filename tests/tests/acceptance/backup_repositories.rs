@@ -1,7 +1,6 @@
 //! Repositories that several clusters share, that a manual backup used, or that are faulty.
 
 use std::fs;
-use std::net::TcpListener;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -128,7 +127,7 @@ fn stalled_repository_fails_within_two_minutes_and_stops_nothing() {
     save(&agent, "saved", "");
     in_volume(&agent, "true");
     let tasks = agent.running("app");
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = agent.listen(0);
     let keys = agent.file("s3", "AWS_ACCESS_KEY_ID=key-id\nAWS_SECRET_ACCESS_KEY=key-value");
     agent.must(&["secret", "create", "s3", &keys]);
     let backup = format!(

@@ -38,7 +38,10 @@ pub(crate) enum BackupError {
     Unreachable { location: String, message: String },
     #[error("the backup directory {} does not exist; create or mount it", path.display())]
     NoDirectory { path: PathBuf },
-    #[error("there are no backups in {location}; if another node has them, select it with --node")]
+    #[error(
+        "there are no backups in {location}{}",
+        if location.starts_with('/') { "; if another node has them, select it with --node" } else { "" }
+    )]
     NoRepository { location: String },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },

@@ -15,7 +15,7 @@ const MIN_CPU: Duration = Duration::from_secs(2);
 /// The text that follows a request's name in restic's log.
 const RETRY: &str = " returned error, retrying after ";
 /// How long one request may keep failing. restic's delay before the next attempt adds to this.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of failed requests to remember.
 const MAX_REQUESTS: usize = 1024;
 

@@ -264,7 +264,7 @@ fn size(snapshot: &VolumeSnapshot) -> String {
 
 /// Says whose data a snapshot holds.
 fn history(snapshot: &VolumeSnapshot, all: &VolumeSnapshots) -> String {
-    let copy = snapshot.history.rsplit('.').next().unwrap_or_default();
+    let copy = snapshot.history.rsplit_once('.').map_or("", |(_, random)| random);
     match snapshot.instance.as_str() {
         "" => "unknown".to_owned(),
         other if other != all.instance => {
