@@ -44,7 +44,7 @@ pub(crate) fn with_dump() -> Agent {
     agent.import_busybox();
     let repository = agent.dir().join("backups");
     fs::create_dir(&repository).unwrap();
-    agent.file("password", PASSWORD);
+    let _ = agent.file("password", PASSWORD);
     let file = agent.file("app.yml", &STACK.replace("REPOSITORY", repository.to_str().unwrap()));
     ctl(&agent, 0, "run --rm -v app_data:/a -v app_logs:/b busybox chown 70 /a /b");
     ctl(&agent, 0, &format!("stack deploy -d -f {file} app"));
