@@ -45,6 +45,7 @@ impl BackupPolicies for Api {
         update.network_directory =
             update.location.starts_with('/') && test_directory(&update.location).await?;
         let is_empty = self.test_location(&update).await?;
+        let keeps_all = !is_empty && update.drop_default_retention();
         let ((), store) = self
             .change(|store, context, changes| {
                 if policy::config(store) != policy::config(&before) {
@@ -65,6 +66,10 @@ impl BackupPolicies for Api {
         };
         if update.key == new_key {
             new_key.expose().clone_into(&mut response.recovery_key);
+        }
+        if keeps_all {
+            let text = "the repository already has backups, so all are kept until you set --keep";
+            response.warnings.push(text.to_owned());
         }
         // In a location with backups, the user may want to restore first.
         if is_empty {

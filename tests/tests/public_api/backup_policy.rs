@@ -56,4 +56,10 @@ fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {
     restic.env("RESTIC_PASSWORD", password.trim());
     let read = restic.args(["--no-cache", "--no-lock", "dump", "latest", "/data/photo"]).output();
     assert_eq!(read.unwrap().stdout, b"pixels");
+
+    let again = ctl(agent, 0, "backup policy set");
+    assert!(again.stdout.is_empty() && again.stderr.contains("Keep:        all"), "{again:?}");
+    let foreign = format!("{repository}/_volumes");
+    fs::rename(format!("{foreign}/t_project-up"), format!("{foreign}/_cluster")).unwrap();
+    assert_fails(agent, &format!("backup policy set {foreign}"), "another recovery key");
 }

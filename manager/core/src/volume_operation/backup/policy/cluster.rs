@@ -58,6 +58,7 @@ pub fn use_repository(
 /// A validated change of the policy, whose repository the caller must test before applying it.
 pub struct PolicyUpdate {
     policy: BackupPolicy,
+    has_default_retention: bool,
     /// The location of the repositories.
     pub location: String,
     /// The S3 credentials.
@@ -104,12 +105,24 @@ impl PolicyUpdate {
         }
         Ok(Self {
             policy,
+            has_default_retention: cluster_policy(store).is_none()
+                && !request.keep_all
+                && request.policy.iter().all(|given| given.keep.is_empty()),
             location: location.to_owned(),
             credentials: if location.starts_with('/') { Vec::new() } else { credentials.clone() },
             replaces_key: here.is_some_and(|here| here.recovery_key != key.expose()),
             key,
             network_directory: false,
         })
+    }
+
+    /// Drops retention rules that the user has not chosen, because they could delete snapshots that
+    /// an earlier policy kept. Returns whether there were any.
+    pub fn drop_default_retention(&mut self) -> bool {
+        if self.has_default_retention {
+            self.policy.keep.clear();
+        }
+        self.has_default_retention
     }
 
     /// Stores the policy in `state`.
