@@ -59,6 +59,7 @@ fn dump_files_and_revision_return_despite_the_loss_of_the_leader_and_a_node() {
     ctl(manager, 0, "node update --availability active w1");
     query("create table orders as select generate_series(1, 200000)");
     ctl(manager, 0, &format!("backup policy set {}", repository.path().display()));
+    ctl(manager, 0, "stack backup shop");
     query("delete from orders");
     deploy(manager, "shop", "v2");
     assert_fails(manager, "stack restore shop", "--force");
