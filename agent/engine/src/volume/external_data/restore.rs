@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
 use shoal_proto::spec::pinning::is_system_path;
-use shoal_proto::v1::ClusterVolume;
+use shoal_proto::v1::{ClusterVolume, VolumePhase};
 use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use shoal_proto::{NodeId, stable_hash};
 
@@ -157,7 +157,7 @@ impl Volumes {
         loop {
             let swap = &journal.swap;
             let (done, next) = match journal.progress {
-                Progress::Staged => (swap.vacate(&nested), Progress::Vacated),
+                Progress::Staged => (self.vacate(name, swap, &nested), Progress::Vacated),
                 Progress::Vacated => (swap.fill(&nested), Progress::Filled),
                 Progress::Filled => (self.keep_replaced(name, swap, staged), Progress::Installed),
                 Progress::Installed => break,
@@ -175,6 +175,20 @@ impl Volumes {
             self.set_identity(&Identity { mount_point, ..Identity::new(name, copy_id) })?;
         }
         Ok(true)
+    }
+
+    /// Moves the present data away. First drops the snapshot's version of the nested paths that get
+    /// their own snapshots, which would set it aside as a needless stale copy.
+    fn vacate(&self, name: &str, swap: &Swap, nested: &[PathBuf]) -> io::Result<()> {
+        let outer = self.host_path(name).unwrap_or_default();
+        for (path, record) in self.recorded_paths() {
+            if record.operation.is_some_and(|own| own.phase() == VolumePhase::Committed)
+                && let Some(inner) = nested.iter().find(|inner| outer.join(inner) == path)
+            {
+                swap.omit(inner)?;
+            }
+        }
+        swap.vacate(nested)
     }
 
     /// Makes the replaced data a stale volume. Data on another filesystem than the store stays there.

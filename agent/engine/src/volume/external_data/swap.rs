@@ -69,6 +69,12 @@ impl Swap {
         })
     }
 
+    /// Deletes a relative path from the new data, if it is there.
+    pub(super) fn omit(&self, path: &Path) -> io::Result<()> {
+        let (dir, name) = split(path);
+        self.new_data()?.open_dir_nofollow(dir).map_or(Ok(()), |dir| remove_at(dir, name))
+    }
+
     /// Moves the present data away, except for the `nested` paths.
     pub(super) fn vacate(&self, nested: &[PathBuf]) -> io::Result<()> {
         self.new_data()?;
