@@ -176,10 +176,12 @@ impl RestorePoint {
         {
             policy.load.clone_from(&now.load);
         }
-        let is_retained = run::follows_cluster_retention(&self.store, &policy);
+        // Without a load command, only the repository tells whether the snapshot is restorable.
+        let is_certain = run::follows_cluster_retention(&self.store, &policy)
+            && (policy.dump.is_none() || policy.load.is_some());
         let mut point = VolumePoint::new(volume, policy, self.store.instance());
         if let Some(result) =
-            entry.result.as_ref().filter(|one| is_retained && one.inconsistency.is_empty())
+            entry.result.as_ref().filter(|one| is_certain && one.inconsistency.is_empty())
         {
             (point.job.snapshot, point.created_at) = (result.snapshot_id.clone(), entry.started_at);
         }
@@ -219,6 +221,9 @@ impl RestorePoint {
             self.warnings.push(format!("{volume} has its own snapshot, taken at {time}"));
         }
         self.warnings.extend(chosen.inconsistent.then(|| inconsistent(volume, chosen, &snapshots)));
+        if !chosen.dump {
+            point.job.policy.get_or_insert_default().dump = None;
+        }
         (point.job.snapshot, point.created_at) = (chosen.id.clone(), chosen.created_at);
         Ok(())
     }

@@ -6,7 +6,7 @@ use shoal_tests::{Agent, TestCluster, serial_guard, skip};
 
 use super::backup_faults::{signal, wait_for};
 use crate::data_safety::backup_runs::set_policy;
-use crate::data_safety::backups::{assert_fails, ctl, helper_of, in_volume};
+use crate::data_safety::backups::{self, assert_fails, ctl, helper_of, in_volume};
 
 fn deploy(agent: &Agent, keys: &str) {
     let text = format!(
@@ -109,4 +109,25 @@ fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     let restored = ctl(agent, 0, "stack restore app --force");
     assert!(restored.stderr.contains("skipping the newer backup"), "{restored:?}");
     assert_eq!(in_volume(agent, "cat file"), "saved\n");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn a_stopped_and_removed_stack_returns_from_its_own_repository() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = Agent::start();
+    agent.import_busybox();
+    let own = agent.dir().join("own");
+    fs::create_dir(&own).unwrap();
+    backups::deploy(&agent, &own.display().to_string(), "dump: cat /data/file");
+    in_volume(&agent, "echo saved >file");
+    ctl(&agent, 0, "stack stop app");
+    set_policy(&agent, "--keep last=1");
+    ctl(&agent, 0, "backup run");
+    ctl(&agent, 0, "stack rm --volumes --force app");
+    ctl(&agent, 0, "stack restore app --force");
+    assert_eq!(in_volume(&agent, "cat file"), "saved\n");
 }

@@ -1,7 +1,9 @@
 //! Describes running operations to the nodes that take part in them.
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::{BackupJob, PullPolicy, VolumeStep, VolumeSteps};
+use shoal_proto::v1::{
+    BackupJob, BackupRepository, BackupSecrets, PullPolicy, VolumeStep, VolumeSteps,
+};
 
 use super::backup::policy;
 use super::{by_operation, group, ready_node};
@@ -23,7 +25,7 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
         let secrets = |job: &BackupJob| {
             let repository = job.policy.as_ref()?.repository.as_ref()?;
             (operation.target_node_id == node.to_string())
-                .then(|| policy::secrets(store, repository))
+                .then(|| secrets_for(store, &operation.batch, repository))
         };
         let jobs = operation.jobs.iter();
         VolumeStep {
@@ -43,4 +45,19 @@ pub fn for_node(store: &Store, node: NodeId) -> VolumeSteps {
         }
     });
     VolumeSteps { steps: steps.collect() }
+}
+
+/// Returns a repository's secrets. Those of a removed stack exist only in the plan of its restore.
+fn secrets_for(store: &Store, batch: &str, repository: &BackupRepository) -> BackupSecrets {
+    let spec = store.restore_plan(batch).and_then(|plan| plan.spec.as_ref());
+    let or_planned = |stored: Vec<u8>, name: &str| {
+        let mut payloads = spec.iter().flat_map(|spec| &spec.payloads);
+        let planned = payloads.find(|one| stored.is_empty() && one.own_secret() == Some(name));
+        planned.map_or(stored, |secret| secret.data.clone())
+    };
+    let BackupSecrets { password, credentials } = policy::secrets(store, repository);
+    BackupSecrets {
+        password: or_planned(password, &repository.password_secret),
+        credentials: or_planned(credentials, &repository.credentials_secret),
+    }
 }
