@@ -127,7 +127,7 @@ fn stalled_repository_fails_within_two_minutes_and_stops_nothing() {
     save(&agent, "saved", "");
     in_volume(&agent, "true");
     let tasks = agent.running("app");
-    let silent = agent.listen(0);
+    let silent = agent.host.listen(0);
     let keys = agent.file("s3", "AWS_ACCESS_KEY_ID=key-id\nAWS_SECRET_ACCESS_KEY=key-value");
     agent.must(&["secret", "create", "s3", &keys]);
     let backup = format!(
