@@ -61,7 +61,7 @@ fn backup_runs_nothing_but_restic_in_a_container() {
     let args = ["--host", &socket, "volume", "backup", "shop_data"];
     let client = agent.host.start(binary("ctl").to_str().unwrap(), &args);
     let _connection = until("restic connects", || listener.accept(), Result::is_ok);
-    let restic = helper_of(agent, "locks");
+    let restic = helper_of(agent, "--json");
     is_confined(agent, &restic);
     let mut hostname = Command::new("nsenter");
     hostname.arg(format!("--uts={}/ns/uts", restic.display())).arg("hostname");

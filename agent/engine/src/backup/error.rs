@@ -29,7 +29,7 @@ pub(crate) enum BackupError {
     #[error("another restore, check or deletion is using the repository; try again later")]
     Busy,
     #[error(
-        "the repository {location} keeps refusing data; check its free space and permissions: {message}"
+        "the repository {location} keeps failing; check its server and its free space: {message}"
     )]
     Refused { location: String, message: String },
     #[error(

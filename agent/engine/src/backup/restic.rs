@@ -184,7 +184,10 @@ impl<'a> Restic<'a> {
             match event {
                 ConsoleEvent::Stdout(data) => keep_tail(&mut stdout, data, MAX_STDOUT_BYTES),
                 ConsoleEvent::Stderr(data) => {
-                    if watchdog.is_refused(start.elapsed(), &String::from_utf8_lossy(&data)) {
+                    // A check also retries damaged files, and must get to report them.
+                    if name != "check"
+                        && watchdog.is_refused(start.elapsed(), &String::from_utf8_lossy(&data))
+                    {
                         let message = self.summary(&stderr).unwrap_or_default();
                         return Err(BackupError::Refused {
                             location: self.location.clone(),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::helper::Activity;
 
-/// Activity below both of these amounts may be that of timers and failing requests.
-const MIN_BYTES: u64 = 64 << 10;
+/// Activity below both of these amounts may be that of timers, such as the renewal of a lock.
+const MIN_BYTES: u64 = 8 << 10;
 const MIN_CPU: Duration = Duration::from_secs(2);
 /// The text that follows a request's name in restic's log.
 const RETRY: &str = " returned error, retrying after ";
@@ -40,16 +40,15 @@ impl Watchdog {
         now - self.progress.0
     }
 
-    /// Reads new error output. Returns whether an upload has been failing for too long. Repeated
-    /// uploads, for example to a full server, look like progress otherwise.
+    /// Reads new error output. Returns whether a request has been failing for too long. Repeated
+    /// requests, for example uploads to a full server, look like progress otherwise.
     pub(super) fn is_refused(&mut self, now: Duration, stderr: &str) -> bool {
         if self.failures.len() > MAX_REQUESTS {
             self.failures.clear();
         }
-        let uploads =
-            stderr.lines().filter_map(|line| line.strip_prefix("Save(")?.split_once(RETRY));
+        let failed = stderr.lines().filter_map(|line| line.split_once(RETRY));
         let mut since =
-            uploads.map(|(request, _)| *self.failures.entry(request.to_owned()).or_insert(now));
+            failed.map(|(request, _)| *self.failures.entry(request.to_owned()).or_insert(now));
         since.any(|since| now - since >= RETRY_TIMEOUT)
     }
 }
@@ -65,14 +64,14 @@ mod tests {
             let activity = Activity { bytes, cpu: Duration::from_secs(cpu) };
             watchdog.idle_time(Duration::from_secs(now), Some(activity)).as_secs()
         };
-        assert_eq!(idle(10, 40_000, 0), 10);
-        assert_eq!(idle(20, 80_000, 0), 0);
-        assert_eq!(idle(30, 80_000, 5), 0);
-        assert_eq!(idle(130, 81_000, 5), 100);
+        assert_eq!(idle(10, 5000, 0), 10);
+        assert_eq!(idle(20, 10_000, 0), 0);
+        assert_eq!(idle(30, 10_000, 5), 0);
+        assert_eq!(idle(130, 11_000, 5), 100);
     }
 
     #[test]
-    fn only_repeated_failures_of_one_upload_end_the_run() {
+    fn only_repeated_failures_of_one_request_end_the_run() {
         let mut watchdog = Watchdog::default();
         let mut fails = |now, pack: &str| {
             let line = format!("Save(<data/{pack}>){RETRY}1s: storage is full\n");
