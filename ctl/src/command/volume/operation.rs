@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -65,7 +65,7 @@ async fn wait(
     mut status: VolumeOperationStatus,
     bar: &ProgressBar,
 ) -> anyhow::Result<VolumeOperationStatus> {
-    let mut shown = String::new();
+    let (started, mut shown) = (Instant::now(), String::new());
     loop {
         let operation = status.operation.clone().unwrap_or_default();
         match operation.phase() {
@@ -83,7 +83,8 @@ async fn wait(
             bar.suspend(|| output::note(&text));
             shown = text;
         }
-        sleep(POLL_INTERVAL).await;
+        // Keep the delay small compared with a short operation.
+        sleep((started.elapsed() / 20).clamp(POLL_INTERVAL / 4, POLL_INTERVAL)).await;
         let get = async || client.control.get_volume_operation(request(&operation)).await;
         status = with_retry(get).await?.into_inner();
     }
