@@ -82,7 +82,10 @@ fn describe(run: &BackupRun) -> Vec<String> {
     match (run.phase(), run.volumes.iter().find(|one| one.is_pending())) {
         (Phase::Queued, _) => lines.push("Waiting for an earlier backup".to_owned()),
         (Phase::Volumes, Some(next)) if !run.volumes.iter().any(is_active) => {
-            lines.push(format!("Waiting for other volume operations on {}", next.node));
+            lines.push(format!(
+                "Waiting for a deploy or another volume operation before {}",
+                next.name
+            ));
         }
         (Phase::State, _) => lines.push("Saving the state and the images".to_owned()),
         _ => {}

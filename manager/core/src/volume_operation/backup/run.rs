@@ -5,6 +5,7 @@
 //! a new leader continues a run. Runs that came with a restored store never continue.
 
 pub mod contents;
+pub(crate) mod deploys;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -207,10 +208,15 @@ fn advance(
         Phase::Volumes if run.volumes.iter().any(v1::BackupRunVolume::is_pending) => {
             volumes::start_next(store, &mut run, context, changes);
         }
-        Phase::Volumes if policy::cluster_policy(store).is_some() => run.set_phase(Phase::State),
         Phase::Volumes => {
-            run.warnings.push(VOLUMES_ONLY.to_owned());
-            end(&mut run, None, context);
+            let warnings =
+                Vec::from_iter(store.stacks().filter_map(|one| deploys::warning(&run, one)));
+            run.warnings.extend(warnings);
+            run.set_phase(Phase::State);
+            if policy::cluster_policy(store).is_none() {
+                run.warnings.push(VOLUMES_ONLY.to_owned());
+                end(&mut run, None, context);
+            }
         }
         Phase::Unspecified | Phase::State | Phase::Succeeded | Phase::Failed => {}
     }

@@ -205,3 +205,16 @@ fn a_volume_that_is_created_during_a_run_is_saved_or_reported() {
     assert!(backup.unwrap().lacks_part_of("other"));
     assert_eq!(runs_of(&cluster.store, "").next().unwrap().volumes.len(), 5);
 }
+
+#[test]
+fn a_run_waits_for_a_deploy_and_warns_if_it_does_not_complete() {
+    let mut cluster = cluster(None);
+    let (state, started_at) = (v1::StackRolloutState::InProgress.into(), Some(cluster.now.into()));
+    let rollout = Some(v1::StackRollout { state, started_at, ..Default::default() });
+    cluster.put(store::Stack { rollout, ..stack(1, "app") });
+    request(&mut cluster, "");
+    assert_eq!(Vec::from_iter(settle(&mut cluster).iter().map(|one| one.name.clone())), ["d"]);
+    cluster.now += Duration::from_secs(600);
+    assert!(back_up_volumes(&mut cluster).warnings[0].contains("partly migrated"));
+    assert!(complete(&mut cluster).warnings[0].contains("partly migrated"));
+}

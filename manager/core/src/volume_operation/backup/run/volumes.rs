@@ -10,6 +10,7 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{NodeId, VolumeId};
 
+use super::deploys;
 use crate::clock_random::Context;
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
@@ -133,6 +134,7 @@ pub(super) fn start_next(
         let Some(volume) = record(store, entry) else { continue };
         if volume.node.is_some_and(|node| full.contains(&node))
             || related_operations(store, volume).any(|one| may_wait || is_backup(one))
+            || may_wait && owners(store, volume).iter().any(|stack| deploys::is_awaited(stack, now))
         {
             continue;
         }
