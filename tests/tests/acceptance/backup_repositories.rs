@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::{Agent, serial_guard, skip, timeout_multiplier};
 
-use super::backup_faults::{entries, repository, signal, wait_for};
-use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, helper_of, in_volume};
+use super::backup_faults::{entries, repository, wait_for};
+use crate::data_safety::backups::{PASSWORD, assert_fails, ctl, deploy, in_volume};
 
 fn start() -> Agent {
     let agent = Agent::start();
@@ -123,8 +123,14 @@ fn stalled_repository_fails_within_two_minutes_and_stops_nothing() {
         return;
     }
     let agent = start();
-    deploy(&agent, &repository(&agent), "stop: true");
+    let repository = repository(&agent);
+    deploy(&agent, &repository, "stop: true");
     save(&agent, "saved", "");
+    // Opening a FIFO blocks, like opening a file on a network mount that hangs.
+    for pack in Vec::from_iter(entries(format!("{repository}/app_data/data")).flat_map(entries)) {
+        fs::remove_file(&pack).unwrap();
+        assert!(Command::new("mkfifo").arg(pack).status().unwrap().success());
+    }
     in_volume(&agent, "true");
     let tasks = agent.running("app");
     let silent = agent.host.listen(0);
@@ -138,8 +144,6 @@ fn stalled_repository_fails_within_two_minutes_and_stops_nothing() {
     let start = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| assert_fails(&agent, "volume restore app_data --as other", "no response"));
-        // To the agent, a stopped restic looks like a restic that waits for its server.
-        signal(&helper_of(&agent, "--verify"), "-STOP");
         assert_fails(&agent, &backup, "no response");
     });
     assert!(start.elapsed() < Duration::from_secs(120) * timeout_multiplier());

@@ -8,6 +8,7 @@ use shoal_proto::spec::volume::Kind;
 use shoal_proto::v1::{BackupCoverage, BackupGap, Mount, MountType};
 use shoal_proto::volume::describe;
 
+use super::warnings::{NO_LOAD, lacks_load};
 use super::{
     Exclusion, PolicyError, cluster_policy, config, declared, effective, is_in_use, storage,
 };
@@ -99,6 +100,7 @@ fn check_record(store: &Store, volume: &Volume) -> Protection {
         Ok(policy) if is_outdated && (policy.pause || storage::needs_admin(store, volume)) => {
             format!("node {} must be upgraded to back it up consistently", volume.node_name)
         }
+        Ok(policy) if lacks_load(&policy) => NO_LOAD.to_owned(),
         Ok(_) => return Protection::Covered,
     })
 }

@@ -222,3 +222,14 @@ fn rejects_invalid_settings_and_outdated_managers() {
             .is_err()
     );
 }
+
+#[test]
+fn dump_without_load_is_saved_but_reported() {
+    let mut cluster = cluster(&[mount("data")]);
+    for (load, count) in [(None, 1), (Some(Default::default()), 0)] {
+        let policy = BackupPolicy { dump: Some(Default::default()), load, ..Default::default() };
+        assert_eq!(deploy_warnings(&cluster.store, &spec(1, "data", policy.clone())).len(), count);
+        declare(&mut cluster, 1, "data", policy);
+        assert_eq!((covered(&cluster.store).len(), gaps(&cluster).len()), (1, count));
+    }
+}

@@ -6,6 +6,9 @@ use shoal_proto::volume::describe;
 use super::cluster_policy;
 use crate::store::Store;
 
+pub(super) const NO_LOAD: &str = "a restore of the stack or the cluster cannot load \
+    its dumps; add \"load\" beside \"dump\"";
+
 /// Returns a warning for each backup policy that `new` removes, weakens or cannot put into effect.
 pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
     if new.clone_origin.is_some() {
@@ -25,7 +28,13 @@ pub(crate) fn deploy_warnings(store: &Store, new: &StackSpec) -> Vec<String> {
             describe(&volume.name)
         ));
     }
+    let unloadable = new.volumes.iter().filter(|one| one.backup.iter().any(lacks_load));
+    warnings.extend(unloadable.map(|one| format!("{}: {NO_LOAD}", describe(&one.name))));
     warnings
+}
+
+pub(super) fn lacks_load(policy: &BackupPolicy) -> bool {
+    !policy.disabled && policy.dump.is_some() && policy.load.is_none()
 }
 
 fn removal(old: &StackVolume, new: &StackSpec, has_default: bool) -> Option<String> {
