@@ -95,12 +95,26 @@ impl RestoreApi {
         let own = format!("{location}/{CLUSTER_REPOSITORY}");
         let repository = StateRepository::new(&self.node, &own, &secrets);
         let all = repository.list().await.map_err(failed)?;
-        let (chosen, mut warnings) =
+        let (base, mut warnings) =
             restore_point::select(&all, "", request.at, &request.backup, "").map_err(failed)?;
-        let file = repository.read_state(&chosen.snapshot_id).await.map_err(failed)?;
+        let candidates = match request.backup.is_empty() {
+            true => recovery::candidates(&all, base, request.at),
+            false => vec![base],
+        };
         let file_key = backup::repository_key(&secrets.password);
-        let mut backup = Backup::open(&file, Some(&file_key)).map_err(failed)?;
-        repository.restore_images(&chosen.snapshot_id, &[]).await.map_err(failed)?;
+        let (mut opened, mut states) = (Vec::new(), Vec::new());
+        for &one in &candidates {
+            let file = repository.read_state(&one.snapshot_id).await.map_err(failed)?;
+            let backup = Backup::open(&file, Some(&file_key)).map_err(failed)?;
+            states.push((one, backup.store.clone()));
+            opened.push(backup);
+        }
+        let sources = recovery::Sources::choose(&states);
+        warnings.extend_from_slice(&sources.warnings);
+        let (chosen, mut backup) = (candidates[sources.state], opened.swap_remove(sources.state));
+        for one in &candidates[..=sources.state] {
+            repository.restore_images(&one.snapshot_id, &[]).await.map_err(failed)?;
+        }
         if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
             warnings.push(
                 "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \
@@ -117,6 +131,7 @@ impl RestoreApi {
         // The repository may have been moved, and its credentials rotated.
         backup
             .begin_recovery(origin, |state| {
+                state.recovery.iter_mut().for_each(|recovery| sources.record(recovery));
                 policy::use_repository(state, location, secrets.credentials.clone(), &key)
             })
             .map_err(failed)?;

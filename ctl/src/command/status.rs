@@ -72,7 +72,10 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     if let Some(versions) = &status.versions {
         output::line(format!("Version:   {}", describe_versions(versions)))?;
     }
-    status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?;
+    match status.recovery.as_ref().is_some_and(|recovery| recovery.is_paused()) {
+        true => output::line("Backups:   paused")?,
+        false => status.backup_coverage.iter().try_for_each(super::backup::policy::print_status)?,
+    }
     output::line(format!("Notifiers: {notifiers}"))?;
     for silence in &status.silences {
         output::line(format!("Silenced:  {}", super::notify::silence::describe(silence)))?;

@@ -5,21 +5,24 @@
 //! and copies that the backup names, so nothing that a drill wrote is current after a resume.
 
 mod plan;
+mod sources;
 mod steps;
 mod volumes;
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
     ClusterRecovery, ClusterState, FormerNode, NodeRole, NodeState, RecoveredVolume, RecoveryMode,
-    RecoveryStep,
+    RecoveryStep, RunState,
 };
 
 pub use plan::{RecoveryError, plan};
+pub use sources::{Sources, candidates};
 pub use steps::advance;
 pub use volumes::{choose_snapshot, snapshot_query};
 
 use crate::clock_random::Context;
-use crate::store::{Changes, Conflict, Observation, Store};
+use crate::orchestrator::run_state::with_state;
+use crate::store::{Changes, Conflict, Observation, Service, Store};
 
 /// Turns the state of a backup into a new cluster instance. `origin` has the mode and describes the
 /// backup, and `edit` makes further changes to the cluster's settings.
@@ -62,10 +65,18 @@ pub fn begin(
     };
     let mut changes = Changes::default();
     disconnect_former_nodes(store, &recovery, &mut changes);
+    for service in store.services().filter(|one| is_cloned(store, one) && recovery.is_isolated()) {
+        changes.update(context, with_state(store, service, RunState::Stopped, context));
+    }
     cluster.state.recovery = Some(recovery);
     edit(&mut cluster.state);
     changes.update(context, cluster);
     store.apply(store.version() + 1, changes.into_vec()).map(drop)
+}
+
+/// Returns whether a service belongs to a clone, whose data no backup has.
+fn is_cloned(store: &Store, service: &Service) -> bool {
+    service.stack.and_then(|id| store.stack(id)).is_some_and(|one| one.spec.clone_origin.is_some())
 }
 
 /// Stores a [`plan`], which the leader then carries out.

@@ -49,6 +49,11 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     ctl(m1, 0, "cluster update --autolock=true");
     ctl(m1, 0, &format!("backup policy set {dir}/backups"));
     ctl(m1, 0, "backup run");
+    let late = "{services: {db: {image: busybox, command: sleep 1000, stop_grace_period: 0s, volumes: ['d:/d']}}, volumes: {d: {}}}";
+    ctl(m1, 0, &format!("stack deploy -f {} --monitor 0s late", m1.file("late.yml", late)));
+    shell(m1, "late_db", "echo late >/d/f");
+    ctl(m1, 0, "stack clone late stage --start");
+    ctl(m1, 0, "stack backup late");
     in_volume(m1, "echo newest >f");
     ctl(m1, 0, "volume backup app_data");
     let key = m1.file("key", &ctl(m1, 0, "backup key").stdout);
@@ -85,8 +90,9 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     assert_eq!(shell(&spare, "app_web", "cat /up/f /conf"), "upload\nsetting");
     assert_eq!(shell(&spare, "app_web", &call), "reached\n");
     assert_eq!(ctl(&spare, 0, "node ls --format {{.Hostname}}").stdout, "m1\n");
+    assert_eq!(shell(&spare, "late_db", "cat /d/f"), "late\n");
     ctl(&spare, 0, "backup run");
-    ctl(&spare, 0, "status");
+    assert!(ctl(&spare, 0, "status").stdout.contains("1 stopped"));
 }
 
 #[test]

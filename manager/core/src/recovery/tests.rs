@@ -217,7 +217,34 @@ fn only_snapshots_of_the_original_are_chosen() {
     };
     assert_eq!(choose(&recovery, &all), (State::Pending, "bb".into()));
     assert_eq!(choose(&recovery, &all[2..]).0, State::Failed);
-    (recovery.point_in_time, recovery.backup) = (true, "run".into());
+    let mut with_run = all.clone();
+    with_run[1].run_id = "later".into();
+    recovery.backup = "run".into();
     recovery.backup_at = Some(Timestamp { seconds: 2, nanos: 0 });
+    assert_eq!(choose(&recovery, &with_run), (State::Pending, "aa".into()));
+    recovery.point_in_time = true;
     assert_eq!(choose(&recovery, &all), (State::Pending, "aa".into()));
+}
+
+#[test]
+fn later_stack_backup_is_used_unless_its_state_has_a_deploy_without_a_backup() {
+    let mut cluster = Cluster::default();
+    let mut deploy = |number, name: &str, spec_version| {
+        let stack = crate::testing::stack(number, name);
+        let id = Some(stack.id);
+        cluster.put(stack);
+        cluster.put(Service { stack: id, spec_version, ..service(number, name, 1) });
+        cluster.store.clone()
+    };
+    let [whole, shop, late] = ["", "shop", "late"]
+        .map(|stack| shoal_proto::v1::BackupSummary { stack: stack.into(), ..Default::default() });
+    let mut backups = vec![
+        (&whole, deploy(1, "shop", 1)),
+        (&shop, deploy(1, "shop", 2)),
+        (&late, deploy(2, "late", 1)),
+    ];
+    assert_eq!(Sources::choose(&backups).state, 2);
+    backups.remove(1);
+    let sources = Sources::choose(&backups);
+    assert!(sources.state == 0 && sources.warnings[0].contains("ctl stack restore late"));
 }

@@ -78,16 +78,30 @@ pub fn choose_snapshot(
     snapshots: &[VolumeSnapshot],
 ) {
     let Some(volume) = record(store, entry) else { return };
+    let is_known = |one: &VolumeSnapshot| {
+        !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)
+    };
+    let is_later = |one: &VolumeSnapshot| {
+        recovery.backup_at.is_some()
+            && one.instance == recovery.former_instance
+            && one.run_id != recovery.backup
+            && one.created_at.as_ref().map(system_time)
+                > recovery.backup_at.as_ref().map(system_time)
+    };
+    // From the next backup of the cluster or the stack on, the data may be of another revision.
+    let known = snapshots.iter().position(is_known).map_or(0, |index| index + 1);
+    let next_run =
+        snapshots[known..].iter().position(|one| is_later(one) && !one.run_id.is_empty());
+    let (snapshots, omitted) =
+        snapshots.split_at(next_run.map_or(snapshots.len(), |index| known + index));
     let newest =
         |wanted: &dyn Fn(&VolumeSnapshot) -> bool| snapshots.iter().rfind(|one| wanted(one));
     let limit = recovery.backup_at.as_ref().map(system_time).filter(|_| recovery.point_in_time);
-    let is_in_time =
-        |one: &VolumeSnapshot| limit.is_none() || one.created_at.as_ref().map(system_time) <= limit;
-    let chosen = newest(&|one| recovery.point_in_time && one.run_id == recovery.backup)
-        .or_else(|| newest(&|one| one.instance == recovery.former_instance && is_in_time(one)))
-        .or_else(|| {
-            newest(&|one| !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id))
-        })
+    let is_in_time = |one: &VolumeSnapshot| {
+        limit.is_none() || is_known(one) || one.created_at.as_ref().map(system_time) <= limit
+    };
+    let chosen = newest(&|one| one.instance == recovery.former_instance && is_in_time(one))
+        .or_else(|| newest(&is_known))
         // Release 0.1 records no owner.
         .or_else(|| newest(&|one| one.instance.is_empty() && is_in_time(one)));
     let is_excluded = policy::declared_for(store, volume).is_some_and(|(_, own)| own.disabled);
@@ -97,14 +111,26 @@ pub fn choose_snapshot(
         Some(one) => format!("it is inconsistent; the last consistent snapshot is {:.8}", one.id),
         None => "it is inconsistent, and there is no consistent snapshot".to_owned(),
     };
+    let omission =
+        omitted.iter().rfind(|one| is_later(one) && !recovery.point_in_time).map(|one| {
+            format!(
+                "the newer snapshot {:.8} may need another revision; see \"ctl backup ls\"",
+                one.id
+            )
+        });
+    let mut users = volume.services().filter_map(|name| store.service_by_name(name));
+    let is_needed = users.any(|service| !super::is_cloned(store, service));
     let is_drill = recovery.mode() == RecoveryMode::Drill;
     let (state, message) = match chosen {
+        None if !is_needed => {
+            (State::Unspecified, "it has no backup, and is unused or a stopped clone's")
+        }
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
         Some(one) if one.inconsistent => (State::Pending, inconsistency.as_str()),
-        Some(_) => (State::Pending, ""),
-        None if volume.services().next().is_none() => {
-            (State::Unspecified, "unused, and has no backup")
+        Some(one) if omission.is_none() && is_later(one) && one.run_id.is_empty() => {
+            (State::Pending, "newer than the cluster's state, so repeat any deploy made in between")
         }
+        Some(_) => (State::Pending, omission.as_deref().unwrap_or_default()),
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
         }
