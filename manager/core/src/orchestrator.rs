@@ -8,6 +8,7 @@ mod cron;
 mod dependency;
 pub(crate) mod diagnosis;
 mod fencing;
+pub(crate) mod finished_work;
 mod global;
 mod job;
 mod job_runs;

@@ -147,6 +147,11 @@ impl RestorePoint {
         if point.volumes.is_empty() { Err(missing()) } else { Ok(point) }
     }
 
+    /// Returns whether the point has the data of a mount source.
+    pub(crate) fn has(&self, source: &str) -> bool {
+        self.volumes.iter().any(|one| crate::volume::mounts::overlap(&one.volume.source, source))
+    }
+
     fn new(store: &Store, stack: &str) -> Option<Self> {
         Some(Self {
             backup: None,

@@ -20,6 +20,7 @@ use crate::deploy::{CloneNames, DeployError, DeploySummary, deploy_stack};
 use crate::image::registry_auth;
 use crate::lookup::{self, LookupError};
 use crate::name::{NAME_RULE, is_name};
+use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::restore_point::RestorePoint;
 use crate::stack_history::{self, Cause};
@@ -169,6 +170,11 @@ fn finish_service(
     // Otherwise, nodes would move the original's tags to the images that the clone runs.
     new.untrusted_tag = true;
     new.image_limits.clone_from(&old.image_limits);
+    if finished_work::is_in_copy(store, old, |source| {
+        original.backup.is_none_or(|point| point.has(source))
+    }) {
+        finished_work::skip(new, context);
+    }
     if !request.start {
         *new = with_state(store, new, RunState::Stopped, context);
     }

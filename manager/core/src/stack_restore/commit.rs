@@ -13,11 +13,15 @@ use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::{DeploySummary, deploy_stack};
 use crate::image::registry_auth;
+use crate::orchestrator::finished_work;
 use crate::orchestrator::run_state::with_state;
 use crate::stack_history::{self, Cause};
 use crate::store::{Changes, Restore, Stack, Store};
 use crate::volume_operation::Batch;
 use crate::{lookup, stack_rollout};
+
+/// Marks the services in a plan that had completed when the backup was taken. It is never deployed.
+pub(super) const COMPLETE_LABEL: &str = "shoal.restore.complete";
 
 /// Returns the changes that end a restore, except those to its volumes.
 pub(super) fn finish(
@@ -81,7 +85,19 @@ fn deploy_revision(
     context: &mut Context<'_>,
     changes: &mut Changes,
 ) -> Result<DeploySummary, RestoreError> {
-    let summary = deploy_stack(store, spec.clone(), true, context, changes)?;
+    let mut unmarked = spec.clone();
+    let specs = unmarked.services.iter_mut().flat_map(|one| &mut one.spec);
+    let complete: Vec<String> = specs
+        .filter_map(|one| one.labels.remove(COMPLETE_LABEL).map(|_| one.name.clone()))
+        .collect();
+    let summary = deploy_stack(store, unmarked, true, context, changes)?;
+    for name in complete {
+        let Some(new) = changes.service_mut(&name) else { continue };
+        let unchanged = store.service(new.id).filter(|old| old.spec_version == new.spec_version);
+        if !unchanged.is_some_and(|old| finished_work::is_complete(store, old)) {
+            finished_work::skip(new, context);
+        }
+    }
     // The next deploy must not take services from other compose files for deleted services.
     if let Some(stack) = changes.stack_mut() {
         let declared = &mut Arc::make_mut(&mut stack.spec).services;

@@ -10,6 +10,7 @@ use super::{RestoreError, commit, services, version};
 use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::lookup;
+use crate::orchestrator::finished_work;
 use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::stack_history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
@@ -130,6 +131,13 @@ fn plan(
         id.parse().is_ok_and(|id| store.payload(id).is_some())
             || spec.payloads.iter().all(|one| one.key != *id || one.keep_data)
     });
+    for service in spec.services.iter_mut().flat_map(|one| &mut one.spec) {
+        let old = point.store.service_by_name(&service.name);
+        if old.is_some_and(|old| finished_work::is_in_copy(&point.store, old, |one| point.has(one)))
+        {
+            service.labels.insert(commit::COMPLETE_LABEL.to_owned(), String::new());
+        }
+    }
     let logins = services(&point.store, &status.stack).filter_map(|service| {
         Some((
             service.spec.name.clone(),

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use prost::Message;
 use shoal_proto::v1::{
-    Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, ClusterState, Dependency,
-    DumpLoader, Mount, NodeState, PayloadKind, PayloadReference, PayloadSpec,
-    ReportVolumeStepRequest, StackPayload, StackRestore, StackSpec, StackVolume, TaskState,
-    UserRole, VolumeCopy,
+    Access, BackupDump, BackupJob, BackupPolicy, BackupSummary, CloneStackRequest, ClusterState,
+    Dependency, DumpLoader, Mount, NodeState, PayloadKind, PayloadReference, PayloadSpec,
+    ReportVolumeStepRequest, RestartCondition, StackPayload, StackRestore, StackSpec, StackVolume,
+    TaskState, UserRole, VolumeCopy,
 };
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
@@ -313,4 +313,37 @@ fn refuses_other_users_unloadable_dumps_and_the_data_of_other_stacks() {
     heir.volumes.push(StackVolume { external: true, ..app(1).volumes.remove(0) });
     site.deploy(&heir);
     assert!(matches!(site.start(&point), Err(RestoreError::Taken { .. })));
+}
+
+#[test]
+fn completed_seed_does_not_run_again_on_restored_or_cloned_data() {
+    let (mut site, mut point) = Site::new();
+    let mut spec = app(1);
+    spec.services.extend(stack_spec("app", &["seed"]).services);
+    let seed = declared(&mut spec, "seed").task.get_or_insert_default();
+    seed.restart.get_or_insert_default().set_condition(RestartCondition::None);
+    site.deploy(&spec);
+    let task = site.0.store.tasks().find(|task| &*task.service_name == "app_seed").unwrap().id;
+    site.0.report(task, TaskState::Complete);
+    site.run(MAX_STEPS);
+    point.store = site.0.store.clone();
+    point.revision = stack_history::as_running(&point.store, "app").unwrap();
+
+    site.remove();
+    site.start(&point).unwrap();
+    site.run(MAX_STEPS);
+    site.deploy(&spec);
+    assert_eq!(site.running(), ["db:1", "web:1"]);
+
+    let request = CloneStackRequest {
+        stack: "app".into(),
+        name: "copy".into(),
+        start: true,
+        ..Default::default()
+    };
+    site.0.commit(|store, context, changes| {
+        crate::stack_clone::create(store, &request, Some(&point), None, context, changes).unwrap();
+    });
+    site.run(MAX_STEPS);
+    assert!(site.0.store.tasks().all(|task| !task.service_name.ends_with("seed")));
 }

@@ -1,0 +1,45 @@
+//! Keeps jobs and one-shot services from running again on restored or cloned data, which already has
+//! their results. A seed would duplicate or reset its rows.
+
+use shoal_proto::v1::{TaskState, UpdateStatus};
+
+use super::counts;
+use super::diagnosis::is_finished_work;
+use crate::clock_random::Context;
+use crate::store::{Service, Store};
+use crate::volume::mounts;
+
+/// Returns whether a job or one-shot service has succeeded with its current spec, or was skipped.
+pub(crate) fn is_complete(store: &Store, service: &Service) -> bool {
+    if service.is_job() {
+        return service.spec.schedule.is_none()
+            && (service.job.skipped || super::job::has_succeeded(store, service));
+    }
+    let mut tasks = store.service_tasks(service.id).filter(|task| service.is_current(task));
+    service.job.skipped
+        || counts(store, service).desired == 0
+            && tasks.any(|task| {
+                task.desired <= TaskState::Running && is_finished_work(store, service, task)
+            })
+}
+
+/// Returns whether a copy of the data has the service's results. It does not if the service writes
+/// only to volumes that were left out, such as generated files. `is_copied` tests a mount source.
+pub(crate) fn is_in_copy(
+    store: &Store,
+    service: &Service,
+    is_copied: impl Fn(&str) -> bool,
+) -> bool {
+    let mut written =
+        mounts::of_service(service).filter(|one| !one.read_only && one.is_node_local()).peekable();
+    is_complete(store, service)
+        && (written.peek().is_none() || written.any(|one| is_copied(&one.source)))
+}
+
+/// Makes the service count as complete until its spec changes.
+pub(crate) fn skip(service: &mut Service, context: &Context<'_>) {
+    (service.job.skipped, service.update) = (true, UpdateStatus::default());
+    if service.is_job() {
+        service.job.ended_at.get_or_insert(context.stamp());
+    }
+}
