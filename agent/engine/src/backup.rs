@@ -16,15 +16,18 @@ mod snapshots;
 pub(crate) mod state;
 mod watchdog;
 
+use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use shoal_files::SafeDir;
 use shoal_files::free_space::has_free_space;
 use shoal_proto::v1::{BackupJob, BackupSecrets, VolumeSnapshot};
 use shoal_proto::volume::snapshot::{SelectError, select};
 
 use super::helper::MountAccess;
 use super::node::Node;
+use super::volume::MAX_RECORD_BYTES;
 pub(crate) use error::BackupError;
 pub(crate) use load::{Staged, load};
 use restic::Restic;
@@ -33,6 +36,10 @@ pub(crate) use scratch::remove_leftovers;
 
 const FILES_DIR: &str = "/data";
 const DUMP_DIR: &str = "/dump";
+/// The directory in a snapshot for what the node stores next to a volume's files.
+const METADATA_DIR: &str = "/shoal";
+/// The record of the delivered project files, in [`METADATA_DIR`].
+const DELIVERED_FILES: &str = "project-files.json";
 /// Makes a check read this much randomly chosen data.
 const READ_SAMPLE: &str = "--read-data-subset=256M";
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,12 +60,13 @@ pub(crate) async fn list(
 
 /// Restores a snapshot into the empty directory `dir` and verifies the files. A dump becomes the
 /// file `dump`.
+/// Also returns the snapshot's record of delivered project files, which may be empty.
 pub(crate) async fn restore(
     node: &Node,
     job: &BackupJob,
     secrets: &BackupSecrets,
     dir: &Path,
-) -> Result<VolumeSnapshot, BackupError> {
+) -> Result<(VolumeSnapshot, Vec<u8>), BackupError> {
     let restic = Restic::new(node, location(job), secrets, MountAccess::Read)?;
     let _reading = restic.local.data.read().await;
     let listed = snapshots::list(&restic).await?;
@@ -68,7 +76,15 @@ pub(crate) async fn restore(
     }
     let root = if snapshot.dump { DUMP_DIR } else { FILES_DIR };
     download(&restic, &snapshot.id, root, &[], dir).await?;
-    Ok(snapshot)
+    let delivered = read_delivered_files(&restic.metadata_dir()?).unwrap_or_default();
+    Ok((snapshot, delivered))
+}
+
+/// Reads a downloaded record, which in a forged snapshot may be a symlink or have any size.
+fn read_delivered_files(dir: &Path) -> Option<Vec<u8>> {
+    let file = SafeDir::from_path(dir).ok()?.open_file_checked(DELIVERED_FILES.as_ref()).ok()??;
+    let mut record = Vec::new();
+    file.take(MAX_RECORD_BYTES as u64).read_to_end(&mut record).ok().map(|_| record)
 }
 
 /// Restores some files of a snapshot into `dir`. `paths` are relative to the saved directory. If
@@ -95,7 +111,7 @@ async fn download(
 ) -> Result<(), BackupError> {
     // A forged snapshot can contain other paths than it declares, such as files in /proc.
     let includes: Vec<String> = match paths {
-        [] => vec![format!("--include={root}")],
+        [] => vec![format!("--include={root}"), format!("--include={METADATA_DIR}/{DELIVERED_FILES}")],
         _ => paths.iter().map(|path| format!("--include={root}/{path}")).collect(),
     };
     let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/"];

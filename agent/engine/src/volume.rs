@@ -37,6 +37,7 @@ pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 use external_mount::{Mounts, detach};
 use options::requested_options;
+pub(crate) use project_files::MAX_RECORD_BYTES;
 use records::{CopyError, Records};
 use references::VolumeRefs;
 

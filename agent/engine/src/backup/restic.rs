@@ -130,6 +130,11 @@ impl<'a> Restic<'a> {
         }
     }
 
+    /// Returns the host directory that restic sees as [`super::METADATA_DIR`].
+    pub(super) fn metadata_dir(&self) -> Result<PathBuf, BackupError> {
+        self.scratch.subdir("metadata")
+    }
+
     /// Runs a command that needs only the repository, and returns its standard output.
     pub(super) async fn run(&self, args: &[&str]) -> Result<String, BackupError> {
         self.output(args, None).await?.success()
@@ -220,6 +225,7 @@ impl<'a> Restic<'a> {
         // `restic check` needs an existing cache directory.
         self.scratch.subdir("tmp/cache")?;
         let mut mounts = vec![(self.scratch.subdir("tmp")?, "/tmp".into(), MountAccess::Write)];
+        mounts.push((self.metadata_dir()?, super::METADATA_DIR.into(), MountAccess::Write));
         mounts.extend(self.dir().map(|dir| (dir.into(), REPOSITORY_DIR.into(), self.access)));
         let repository = if self.dir().is_some() { REPOSITORY_DIR } else { &self.location };
         let settings = [

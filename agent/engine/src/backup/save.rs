@@ -13,7 +13,7 @@ use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use tokio::sync::OnceCell;
 
 use super::restic::Restic;
-use super::{BackupError, DUMP_DIR, FILES_DIR, dump, location, locks, retention, snapshots};
+use super::{BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, location, locks, retention, snapshots};
 use crate::directory_size::dir_size;
 use crate::helper::MountAccess;
 use crate::node::Node;
@@ -29,6 +29,8 @@ pub(crate) struct Source<'a> {
     pub(crate) is_live: bool,
     /// Why the files are in use although the policy asks for a pause or stop. Otherwise empty.
     pub(crate) inconsistency: String,
+    /// The record of the project files that were delivered to the volume, if it has one.
+    pub(crate) delivered_files: Vec<u8>,
     /// Further tags. They must not contain commas.
     pub(crate) labels: BTreeMap<String, String>,
     /// Further options of `restic backup`.
@@ -42,6 +44,7 @@ impl<'a> Source<'a> {
             dir,
             is_live: false,
             inconsistency: String::new(),
+            delivered_files: Vec::new(),
             labels: BTreeMap::new(),
             flags: &[],
         }
@@ -162,6 +165,12 @@ impl<'a> Backup<'a> {
         let options = snapshots::options(snapshot);
         let exclude = format!("--exclude={RESTORE_DIR_PREFIX}*");
         let mut args = vec!["backup", "--json", "--quiet", &exclude, path];
+        if !source.delivered_files.is_empty() {
+            let path = self.restic.metadata_dir()?.join(DELIVERED_FILES);
+            let written = tokio::fs::write(&path, &source.delivered_files).await;
+            written.map_err(|source| BackupError::Write { path, source })?;
+            args.push(METADATA_DIR);
+        }
         args.extend(options.iter().map(String::as_str));
         args.extend(source.flags);
         let files = Some((source.dir, path, MountAccess::Read));

@@ -83,7 +83,7 @@ fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
     let own = listed
         .into_iter()
         .flatten()
-        .filter(|one| one.paths == [FILES_DIR] || one.paths == [DUMP_DIR]);
+        .filter(|one| one.paths == [FILES_DIR] || one.paths == [FILES_DIR, super::METADATA_DIR] || one.paths == [DUMP_DIR]);
     let mut snapshots: Vec<_> = own.map(convert).collect();
     snapshots.sort_by_key(|one| one.created_at.map(|time| (time.seconds, time.nanos)));
     Ok(snapshots)

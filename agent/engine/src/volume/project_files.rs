@@ -23,7 +23,7 @@ use disk::Found;
 
 const RECORD_FILE: &str = "project-files.json";
 /// Maximum size in bytes of that file, which a volume move sends in one message.
-const MAX_RECORD_BYTES: usize = 3 << 20;
+pub(crate) const MAX_RECORD_BYTES: usize = 3 << 20;
 /// Maximum number of bytes that one comparison hashes. No project path is larger.
 const MAX_HASHED_BYTES: u64 = 1 << 30;
 /// Maximum number of paths in a request's choices.
@@ -277,7 +277,8 @@ impl Volumes {
 
     /// Returns the encoded record of a volume's project files, which is empty if it has none.
     pub(crate) fn delivered_files(&self, name: &str) -> Vec<u8> {
-        fs::read(self.dir(name).join(RECORD_FILE)).unwrap_or_default()
+        // Joining a host path would read a file that containers control.
+        fs::read(self.dir(&shoal_proto::volume::file_name(name)).join(RECORD_FILE)).unwrap_or_default()
     }
 
     /// Gives a staged copy the result of [`Self::delivered_files`], without syncing it.

@@ -61,7 +61,8 @@ async fn download(
     let _permit = permits.acquire().await;
     let (parameters, secrets) = job.parameters(name)?;
     let dir = job.empty_staging_dir(name).await?;
-    let snapshot = backup::restore(job.node(), parameters, secrets, &dir).await?;
+    let (snapshot, delivered) = backup::restore(job.node(), parameters, secrets, &dir).await?;
+    job.node().volumes.set_staged_delivered_files(&job.operation.id, name, &delivered)?;
     Ok((dir, snapshot))
 }
 

@@ -26,6 +26,8 @@ pub(super) struct Contents {
     copies: BTreeMap<String, LocalCopy>,
     /// Why a volume has no copy, although its policy asks for one.
     failures: BTreeMap<String, String>,
+    /// The records of delivered project files. A record must not be newer than its copy.
+    delivered_files: BTreeMap<String, Vec<u8>>,
     pause: Duration,
 }
 
@@ -34,6 +36,7 @@ impl Contents {
     fn with_copies(job: &Job) -> Self {
         let mut contents = Self::default();
         for (name, copy_id) in &job.step.volumes {
+            contents.delivered_files.insert(name.clone(), job.node().volumes.delivered_files(name));
             match job.node().local_copies.take(copy_id) {
                 Ok(copy) => drop(contents.copies.insert(name.clone(), copy)),
                 Err(error) => contents.discard(name.clone(), &CaptureError::from(error)),
@@ -210,8 +213,10 @@ async fn upload(job: &Job, contents: &Contents) -> Result<String, StepError> {
 
 async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult, StepError> {
     let backup = open(job, name)?;
+    let captured = contents.delivered_files.get(name).cloned();
+    let delivered_files = captured.unwrap_or_else(|| job.node().volumes.delivered_files(name));
     if let Some(copy) = contents.copies.get(name) {
-        let saved = backup.save(Source::new(&copy.dir)).await?;
+        let saved = backup.save(Source { delivered_files, ..Source::new(&copy.dir) }).await?;
         let pause = (!contents.pause.is_zero()).then(|| proto_duration(contents.pause));
         return Ok(BackupResult { pause, ..saved });
     }
@@ -223,5 +228,5 @@ async fn save(job: &Job, name: &str, contents: &Contents) -> Result<BackupResult
         return Ok(backup.save_dump(name).await?);
     }
     let is_live = !job.operation.holds_volume();
-    Ok(backup.save(Source { is_live, inconsistency, ..Source::new(&dir) }).await?)
+    Ok(backup.save(Source { is_live, inconsistency, delivered_files, ..Source::new(&dir) }).await?)
 }
