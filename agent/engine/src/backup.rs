@@ -111,7 +111,9 @@ async fn download(
 ) -> Result<(), BackupError> {
     // A forged snapshot can contain other paths than it declares, such as files in /proc.
     let includes: Vec<String> = match paths {
-        [] => vec![format!("--include={root}"), format!("--include={METADATA_DIR}/{DELIVERED_FILES}")],
+        [] => {
+            vec![format!("--include={root}"), format!("--include={METADATA_DIR}/{DELIVERED_FILES}")]
+        }
         _ => paths.iter().map(|path| format!("--include={root}/{path}")).collect(),
     };
     let mut args = vec!["restore", "--no-lock", "--quiet", "--verify", "--target=/"];

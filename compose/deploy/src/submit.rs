@@ -120,7 +120,11 @@ pub async fn deploy(
     if deployed.previous_revision == 0 && revision > state.stack.revision {
         deployed.previous_revision = revision - 1;
     }
-    mounts.notices.into_iter().for_each(events);
+    // The leader gives a clone other mounts than its files name, and lists them in its notes.
+    let is_clone =
+        deployed.stack.iter().flat_map(|one| &one.spec).any(|one| one.clone_origin.is_some());
+    let applies = |notice: &Event| !is_clone || !matches!(notice, Event::Mounts { .. });
+    mounts.notices.into_iter().filter(applies).for_each(events);
     Ok(deployed)
 }
 

@@ -90,6 +90,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         | DeployError::AgentPort { .. }
         | DeployError::HiddenFiles { .. }
         | DeployError::SharedVolume { .. }
+        | DeployError::SharedMount { .. }
         | DeployError::CloneOverride { .. }
         | DeployError::VolumeCollision { .. }
         | DeployError::ReplicasUndecided { .. }

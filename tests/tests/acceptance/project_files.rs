@@ -104,3 +104,28 @@ fn export_of_a_project_on_a_node_omits_private_files_and_names_drift() {
         .shell("ctl stack export t last >/dev/null 2>&1; find last -name app.conf | xargs cat");
     assert_eq!(exported.trim(), "two");
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn restored_volumes_remember_which_files_were_delivered() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::with_api(1, 0);
+    let manager = &cluster.managers[0];
+    manager.import_busybox();
+    let repository = manager.dir().join("backups");
+    fs::create_dir(&repository).unwrap();
+    manager.must(&["backup", "policy", "set", repository.to_str().unwrap()]);
+    let laptop = laptop(&cluster, &manager.create_token("admin", &["--role", "admin"]));
+    laptop.file("t/compose.yaml", PROJECT);
+    let run = |script: &str| laptop.shell(&format!("cd t; {script}"));
+    run("mkdir dir; echo one | tee app.conf dir/a dir/b; ctl stack deploy --monitor 0s");
+    run("ctl exec t_a.1 sh -c 'echo task >/app.conf; rm /dir/a'");
+    run("ctl stack backup t && ctl stack rm -v -f t");
+    run("ctl stack restore --force t");
+    run("echo two >dir/b; ctl stack deploy --monitor 0s");
+    let contents = laptop.ctl(&["exec", "t_a.1", "sh", "-c", "cat /app.conf /dir/?"]).stdout;
+    assert_eq!(contents, "task\ntwo\n");
+}

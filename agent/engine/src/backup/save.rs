@@ -13,7 +13,10 @@ use shoal_proto::volume::RESTORE_DIR_PREFIX;
 use tokio::sync::OnceCell;
 
 use super::restic::Restic;
-use super::{BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, location, locks, retention, snapshots};
+use super::{
+    BackupError, DELIVERED_FILES, DUMP_DIR, FILES_DIR, METADATA_DIR, dump, location, locks,
+    retention, snapshots,
+};
 use crate::directory_size::dir_size;
 use crate::helper::MountAccess;
 use crate::node::Node;

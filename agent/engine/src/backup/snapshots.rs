@@ -80,10 +80,11 @@ pub(super) async fn delete(restic: &Restic<'_>, ids: &[String]) -> Result<(), Ba
 fn parse(output: &str) -> Result<Vec<VolumeSnapshot>, BackupError> {
     let listed: Option<Vec<Listed>> = serde_json::from_str(output)?;
     // Restoring a snapshot of other paths would produce an empty volume.
-    let own = listed
-        .into_iter()
-        .flatten()
-        .filter(|one| one.paths == [FILES_DIR] || one.paths == [FILES_DIR, super::METADATA_DIR] || one.paths == [DUMP_DIR]);
+    let own = listed.into_iter().flatten().filter(|one| {
+        one.paths == [FILES_DIR]
+            || one.paths == [FILES_DIR, super::METADATA_DIR]
+            || one.paths == [DUMP_DIR]
+    });
     let mut snapshots: Vec<_> = own.map(convert).collect();
     snapshots.sort_by_key(|one| one.created_at.map(|time| (time.seconds, time.nanos)));
     Ok(snapshots)

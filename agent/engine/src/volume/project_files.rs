@@ -278,7 +278,8 @@ impl Volumes {
     /// Returns the encoded record of a volume's project files, which is empty if it has none.
     pub(crate) fn delivered_files(&self, name: &str) -> Vec<u8> {
         // Joining a host path would read a file that containers control.
-        fs::read(self.dir(&shoal_proto::volume::file_name(name)).join(RECORD_FILE)).unwrap_or_default()
+        fs::read(self.dir(&shoal_proto::volume::file_name(name)).join(RECORD_FILE))
+            .unwrap_or_default()
     }
 
     /// Gives a staged copy the result of [`Self::delivered_files`], without syncing it.

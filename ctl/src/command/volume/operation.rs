@@ -93,7 +93,7 @@ async fn wait(
 fn describe(status: &VolumeOperationStatus, operation: &VolumeOperation) -> String {
     let (volumes, target) = (status.volumes.join(", "), &status.target_node_name);
     match (operation.phase(), operation.kind()) {
-        (VolumePhase::Stopping, _) if status.services.is_empty() => {
+        (VolumePhase::Stopping, kind) if status.services.is_empty() || kind == Kind::Copy => {
             format!("Checking that no container uses {volumes}")
         }
         (VolumePhase::Stopping, _) => format!("Stopping {}", status.services.join(", ")),

@@ -244,6 +244,19 @@ pub enum DeployError {
         /// The other writers.
         services: Vec<String>,
     },
+    /// Like [`Self::SharedVolume`], for a mount that cannot be declared external.
+    #[error(
+        "{} is written by {}, and a second writer corrupts most databases; use other data, mount it \
+         read-only, or copy the other stack with \"ctl stack clone\"; to share it, set \
+         \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount",
+        crate::volume::describe(.name), .services.join(", ")
+    )]
+    SharedMount {
+        /// The volume name or host path.
+        name: String,
+        /// The other writers.
+        services: Vec<String>,
+    },
     /// A change to one service would undo the overrides of a clone.
     #[error(
         "stack {stack} is a clone, and the change conflicts with its overrides ({}); see \"ctl \

@@ -3,88 +3,147 @@
 //! The check reads specs instead of volume records, because a service that is stopped or has not
 //! been scheduled yet will write too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use shoal_proto::spec::image_name::repository;
 use shoal_proto::spec::volume::{self, Kind};
-use shoal_proto::v1::{MountType, ServiceSpec, StackSpec};
+use shoal_proto::v1::{Mount, MountType, ServiceSpec, StackSpec, VolumeReplicas};
 
 use super::DeployError;
 use crate::name::has_stack_prefix;
-use crate::store::{Service, Store};
+use crate::store::{Stack, Store};
 use crate::volume::{describe, mounts};
 
 /// Template fields whose values differ between any two services.
 const UNIQUE_FIELDS: [&str; 4] = [".Service.ID", ".Service.Name", ".Task.ID", ".Task.Name"];
 
-/// Returns the volume names and host paths that a service mounts writable.
-fn written(service: &ServiceSpec) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
+/// A writable mount of a service.
+#[derive(Clone, Copy)]
+struct Writer<'a> {
+    service: &'a ServiceSpec,
+    mount: &'a Mount,
+}
+
+impl Writer<'_> {
+    /// Returns whether the mount says that its data tolerates several writers.
+    fn is_shared(self) -> bool {
+        self.mount.replicas() == VolumeReplicas::Shared
+    }
+
+    /// Returns whether two mounts of one host path look like two deploys of one project. Different
+    /// programs often share an absolute path, such as a media library, on purpose.
+    fn duplicates(self, other: Writer<'_>) -> bool {
+        let (task, other_task) = (self.service.task(), other.service.task());
+        if !self.mount.node_id.is_empty() && !other.mount.node_id.is_empty() {
+            return self.mount.node_id == other.mount.node_id;
+        }
+        let (rules, other_rules) =
+            (&task.placement().constraints, &other_task.placement().constraints);
+        let may_meet = rules.is_empty() || other_rules.is_empty() || rules == other_rules;
+        may_meet
+            && (self.mount.r#type() == MountType::Volume
+                || repository(&task.container().image) == repository(&other_task.container().image))
+    }
+}
+
+/// Returns the volume names, host paths and devices that a service mounts writable.
+fn written(service: &ServiceSpec) -> Vec<(String, Writer<'_>)> {
+    let mut all = Vec::new();
     for mount in mounts::of_task(service.task()).filter(|mount| !mount.read_only) {
         let backing = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
         let is_data = mount.r#type() == MountType::Volume || mount.is_node_local();
         if is_data && !backing.as_ref().is_some_and(volume::Source::is_read_only) {
-            let path = backing.filter(|one| one.kind == Kind::Bind).map(|one| one.device);
+            let path = backing
+                .filter(|one| matches!(one.kind, Kind::Bind | Kind::Device))
+                .map(|one| one.device);
+            let path = path.filter(|path| path.starts_with('/') && mount.is_node_local());
             let name = mount.source.replace("{{.Service.Name}}", &service.name);
             all.extend(
-                path.into_iter().chain([name]).map(|one| one.trim_end_matches('/').to_owned()),
+                path.into_iter()
+                    .chain([name])
+                    .map(|one| (one.trim_end_matches('/').to_owned(), Writer { service, mount })),
             );
         }
     }
-    all.retain(|name| !name.is_empty() && !UNIQUE_FIELDS.iter().any(|field| name.contains(field)));
+    all.retain(|(name, _)| {
+        !name.is_empty() && !UNIQUE_FIELDS.iter().any(|field| name.contains(field))
+    });
     all
 }
 
-fn is_external(stack: &StackSpec, name: &str) -> bool {
-    let mut declared = stack.volumes.iter().filter(|one| one.name == name).peekable();
-    !name.starts_with('/') && declared.peek().is_some() && declared.all(|one| one.external)
+fn is_declared(stack: &StackSpec, name: &str) -> bool {
+    !name.starts_with('/') && stack.volumes.iter().any(|one| one.name == name)
 }
 
-/// Checks the data that `services` of `stack` write to. Returns a warning for each volume that the
-/// stack already shares, and for each host path, which cannot be declared external.
+/// Returns whether a writer in `stack` shares the data `name` on purpose. A host path, or a volume
+/// that was added to one service, cannot be declared external.
+fn is_intended(stack: &StackSpec, name: &str, writer: Writer<'_>) -> bool {
+    match is_declared(stack, name) {
+        true => stack.volumes.iter().all(|one| one.name != name || one.external),
+        false => writer.is_shared(),
+    }
+}
+
+/// Checks the data that `services` of `stack` write to. Returns a warning for data that the stack
+/// already shares, or that it probably shares on purpose.
 ///
 /// # Errors
-/// Fails if the stack would start writing to a volume of other writers without declaring it external.
+/// Fails if the stack would start writing to the data of other writers without saying so.
 pub(super) fn check<'a>(
     store: &Store,
     stack: &StackSpec,
     services: impl Iterator<Item = &'a ServiceSpec>,
 ) -> Result<Vec<String>, DeployError> {
-    let names = services.flat_map(written).filter(|name| !is_external(stack, name));
-    let mut writers: BTreeMap<String, Vec<&Service>> =
-        names.map(|name| (name, Vec::new())).collect();
-    if writers.is_empty() {
+    let mut data: BTreeMap<String, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    for (name, writer) in services.flat_map(written) {
+        if !is_intended(stack, &name, writer) {
+            data.entry(name).or_default().0.push(writer);
+        }
+    }
+    if data.is_empty() {
         return Ok(Vec::new());
     }
     for service in store.services() {
-        for name in written(&service.spec) {
-            writers.entry(name).and_modify(|all| all.push(service));
+        let owner: Option<&Stack> = service.stack.and_then(|id| store.stack(id)).map(|one| &**one);
+        for (name, writer) in written(&service.spec) {
+            data.entry(name).and_modify(|(_, present)| present.push((owner, writer)));
         }
     }
-    let stack_of = |service: &Service| Some(&store.stack(service.stack?)?.spec);
     let mut warnings = Vec::new();
-    for (name, all) in writers {
-        let (own, others): (Vec<&Service>, Vec<&Service>) = all
+    // A bind-backed volume is reported by its name before its path.
+    for (name, (new, present)) in data.into_iter().rev() {
+        let (own, mut others): (Vec<_>, Vec<_>) = present
             .into_iter()
-            .partition(|one| stack_of(one).is_some_and(|spec| spec.name == stack.name));
-        // The stack whose volume others have declared external may be removed and deployed again.
-        let is_owner = (!own.is_empty() || has_stack_prefix(&name, &stack.name))
-            && others.iter().all(|one| stack_of(one).is_none_or(|spec| is_external(spec, &name)));
-        if others.is_empty() || is_owner {
+            .partition(|(owner, _)| owner.is_some_and(|one| one.spec.name == stack.name));
+        let is_path = name.starts_with('/');
+        // The stack whose data others share on purpose may be removed and deployed again.
+        if is_path || !own.is_empty() || has_stack_prefix(&name, &stack.name) {
+            others.retain(|(owner, writer)| {
+                owner.is_some_and(|one| !is_intended(&one.spec, &name, *writer))
+            });
+        }
+        if others.is_empty() {
             continue;
         }
-        let mut services: Vec<String> = others.iter().map(|one| one.spec.name.clone()).collect();
+        let mut services = Vec::from_iter(others.iter().map(|(_, one)| one.service.name.clone()));
         services.sort();
-        // A mount that is added to one service names the volume on purpose, and has no declaration.
-        let is_declared = stack.volumes.iter().any(|one| one.name == name);
-        let remedy = match name.starts_with('/') {
-            true => "for a separate copy of a stack, use \"ctl stack clone\"",
-            false if own.is_empty() && is_declared => {
-                return Err(DeployError::SharedVolume { name, services });
+        services.dedup();
+        let is_declared = is_declared(stack, &name);
+        // Services outside stacks share data as they do in Swarm.
+        let is_accident = others.iter().any(|(owner, other)| {
+            owner.is_some_and(|one| !one.is_implicit())
+                && (!is_path || new.iter().any(|one| one.duplicates(*other)))
+        });
+        let remedy = match (own.is_empty(), is_declared) {
+            (true, true) => return Err(DeployError::SharedVolume { name, services }),
+            (true, false) if is_accident => {
+                return Err(DeployError::SharedMount { name, services });
             }
-            false => "if that is intended, declare it \"external: true\" in all stacks but one",
+            (_, true) => "declare it \"external: true\" in all stacks but one",
+            (_, false) => "set \"x-shoal-replicas: shared\", or volume-replicas=shared in --mount",
         };
         warnings.push(format!(
-            "{} is also written by {}, which corrupts most databases; {remedy}",
+            "{} is also written by {}, which corrupts most databases; if that is intended, {remedy}",
             describe(&name),
             services.join(", ")
         ));

@@ -35,6 +35,7 @@ impl DeployError {
         match self {
             Self::ExternalVolume { name }
             | Self::SharedVolume { name, .. }
+            | Self::SharedMount { name, .. }
             | Self::VolumeCollision { name, .. }
             | Self::ReplicasUndecided { volume: name, .. } => volume(name),
             Self::Backup { name, .. } => Some(format!("{}/x-shoal-backup", volume(name)?)),

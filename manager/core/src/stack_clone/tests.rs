@@ -308,7 +308,42 @@ fn second_writer_must_declare_the_volume_external() {
             .warnings
             .is_empty()
     );
-    let warnings =
-        deploy(&mut cluster, project("stage", &["pgdata", "/project/up"])).unwrap().warnings;
-    assert_eq!(warnings.iter().filter(|one| one.contains("also written by live_db")).count(), 2);
+    let warnings = deploy(&mut cluster, project("stage", &["pgdata"])).unwrap().warnings;
+    assert_eq!(warnings.iter().filter(|one| one.contains("also written by live_db")).count(), 1);
+}
+
+#[test]
+fn second_writer_of_a_host_path_must_mark_it_as_shared() {
+    for source in ["/project/pg", "/srv/pg", "bound"] {
+        let stack = |name: &str| {
+            let own = source.replace("bound", &format!("{name}_bound"));
+            let mut spec = project(name, &[&own]);
+            if source == "bound" {
+                let options = [("type", "none"), ("o", "bind"), ("device", "/srv/pg")];
+                let mount = &mut container(declared(&mut spec, "db")).mounts[0];
+                mount.volume.get_or_insert_default().options =
+                    options.map(|(key, value)| (key.into(), value.into())).into();
+                spec.volumes[0].options = mount.volume.clone();
+            }
+            spec
+        };
+        let (mut cluster, mut second) = (cluster(), stack("stage"));
+        deploy(&mut cluster, stack("live")).unwrap();
+        let refused = deploy(&mut cluster, second.clone());
+        assert!(matches!(refused, Err(DeployError::SharedMount { .. })), "{source}: {refused:?}");
+        container(declared(&mut second, "db")).mounts[0]
+            .set_replicas(shoal_proto::v1::VolumeReplicas::Shared);
+        for spec in [second, stack("live")] {
+            assert_eq!(deploy(&mut cluster, spec).unwrap().warnings, [""; 0]);
+        }
+    }
+}
+
+#[test]
+fn mount_added_to_a_service_must_not_write_to_another_stacks_volume() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["pgdata"])).unwrap();
+    deploy(&mut cluster, project("stage", &["other"])).unwrap();
+    let refused = update(&mut cluster, |spec| container(spec).mounts[0].source = "pgdata".into());
+    assert!(matches!(refused, Err(DeployError::SharedMount { .. })));
 }
