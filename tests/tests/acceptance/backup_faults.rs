@@ -28,7 +28,7 @@ pub(super) fn wait_for(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
-fn signal(process: &Path, signal: &str) {
+pub(super) fn signal(process: &Path, signal: &str) {
     Command::new("kill").arg(signal).arg(process.file_name().unwrap()).status().unwrap();
 }
 
