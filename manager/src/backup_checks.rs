@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use shoal_core::store::{Changes, Object, Store};
 use shoal_core::volume_operation::backup::check::{self, Outcome};
@@ -53,11 +53,13 @@ pub(crate) struct CheckLoop {
     env: Arc<dyn Environment>,
     jobs: Jobs<(String, Outcome)>,
     has_schedules: bool,
+    /// When the next check is due, unless a commit may have changed that.
+    next_at: Option<SystemTime>,
 }
 
 impl CheckLoop {
     pub(crate) fn new(env: &Arc<dyn Environment>) -> Self {
-        Self { env: Arc::clone(env), jobs: Jobs::new(), has_schedules: false }
+        Self { env: Arc::clone(env), jobs: Jobs::new(), has_schedules: false, next_at: None }
     }
 }
 
@@ -68,10 +70,14 @@ impl Loop for CheckLoop {
             check::record(store, name, outcome, &now.context, &mut changes);
             return Step::new(changes, Some(now.uptime));
         }
+        if self.next_at.is_some_and(|at| time < at) {
+            return Step::sleep_until(now.uptime + POLL_INTERVAL);
+        }
         let mut all = check::repositories(store);
         all.retain(check::Repository::is_scheduled);
         all.sort_by_cached_key(check::Repository::due_at);
         self.has_schedules = !all.is_empty();
+        self.next_at = all.first().and_then(check::Repository::due_at);
         for one in all {
             // The schedule begins now if it is new or the clock was set back.
             if one.status.scheduled_at.is_none_or(|at| system_time(&at) > time) {
@@ -91,11 +97,16 @@ impl Loop for CheckLoop {
     }
 
     fn observe(&mut self, commit: &Commit) -> bool {
-        !self.has_schedules
-            && commit.touches(|object| match object {
-                Object::Volume(volume) => volume.backup.succeeded_at.is_some(),
-                _ => matches!(object, Object::Stack(_) | Object::Cluster(_) | Object::BackupRun(_)),
-            })
+        let is_relevant = commit.touches(|object| match object {
+            Object::Volume(volume) => volume.backup.succeeded_at.is_some(),
+            _ => matches!(object, Object::Stack(_) | Object::Cluster(_) | Object::BackupRun(_)),
+        });
+        self.next_at = self.next_at.filter(|_| !is_relevant);
+        is_relevant && !self.has_schedules
+    }
+
+    fn resync(&mut self, _: &Store) {
+        self.next_at = None;
     }
 
     fn committed(&mut self, _: Option<&Commit>) {

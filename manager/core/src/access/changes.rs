@@ -142,6 +142,7 @@ impl Policy<'_> {
         let (services, networks, payloads) = (Vec::new(), Vec::new(), Vec::new());
         self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
         let old = self.store.stack(stack.id).map_or(&[][..], |old| &old.spec.volumes);
+        self.check_removed_backups(old, &stack.spec)?;
         stack.spec.volumes.iter().try_for_each(|volume| {
             // Keeping a backup policy needs no grant, but changing it does. A clone's is inactive.
             let is_kept =

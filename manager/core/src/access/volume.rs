@@ -6,7 +6,7 @@
 
 use shoal_proto::spec::volume::{self, Kind};
 use shoal_proto::v1::{
-    BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackVolume,
+    BackupRepository, BackupSource, Mount, MountType, PayloadKind, StackSpec, StackVolume,
     VolumeOperationKind, VolumeOptions,
 };
 
@@ -20,6 +20,7 @@ use crate::volume_operation::backup::policy;
 impl Policy<'_> {
     pub(super) fn check_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
         self.check_volume_options(mount.volume.as_ref())?;
+        self.check_untracked_mount(service, mount)?;
         let source = &mount.source;
         match mount.r#type() {
             MountType::Tmpfs => Ok(()),
@@ -55,6 +56,57 @@ impl Policy<'_> {
         }
         let commands = backup.dump.iter().chain(&backup.load);
         self.check_entered(commands.map(|command| command.service.as_str()).collect())
+    }
+
+    /// Checks the removal of `x-shoal-backup` from data that stays in the stack. Without a cluster
+    /// policy it needs no grant, as in protocol version 9.
+    pub(super) fn check_removed_backups(
+        &self,
+        old: &[StackVolume],
+        new: &StackSpec,
+    ) -> Result<(), Denied> {
+        if policy::cluster_policy(self.store).is_none() || new.clone_origin.is_some() {
+            return Ok(());
+        }
+        for volume in old {
+            let Some(backup) = &volume.backup else { continue };
+            // A host path has an entry only for its policy.
+            let kept = new.volumes.iter().find(|one| one.name == volume.name);
+            if kept.map_or(volume.is_path(), |one| one.backup.is_none()) {
+                let subject = format!("removing x-shoal-backup from {}", volume.name);
+                match &backup.repository {
+                    Some(own) => self.require_grant(GrantKind::Backup, &own.location, &subject)?,
+                    None => self.require_cluster_backups(&subject)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a mount that newly declares covered data disposable or shared, which ends its backups.
+    fn check_untracked_mount(&self, service: &Service, mount: &Mount) -> Result<(), Denied> {
+        let store = self.store;
+        let is_untracked =
+            |one: &Mount| one.source == mount.source && (one.disposable || one.shared_storage);
+        if !is_untracked(mount)
+            || policy::cluster_policy(store).is_none()
+            || store
+                .service(service.id)
+                .is_some_and(|old| mounts::of_service(old).any(is_untracked))
+        {
+            return Ok(());
+        }
+        let own =
+            store.service_volumes(&service.spec.name).filter(|one| one.source == mount.source);
+        let mut records = own.chain(store.volumes_named(&mount.source));
+        match records.find(|one| {
+            (mount.disposable || !one.storage.shared) && policy::effective(store, one, None).is_ok()
+        }) {
+            Some(volume) => {
+                self.require_cluster_backups(&format!("ending the backups of {volume}"))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Requires the grant for the location of the cluster's policy. Before there is one, the

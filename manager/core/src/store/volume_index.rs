@@ -1,13 +1,14 @@
 //! Indexes and queries for volume records and for the copies that nodes report. They keep the cost
 //! of placing a task independent of the number of nodes and volumes.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use shoal_proto::v1::{ObjectKind, VolumeCopy};
-use shoal_proto::{NodeId, TaskId, VolumeId};
+use shoal_proto::v1::{BackupPolicy, ObjectKind, VolumeCopy};
+use shoal_proto::{NodeId, StackId, TaskId, VolumeId};
 
-use super::{Key, Node, Object, Store, Task, Volume};
+use super::{Key, Node, Object, Stack, Store, Task, Volume};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct VolumeIndex {
@@ -21,6 +22,8 @@ pub(super) struct VolumeIndex {
     outdated: OrdSet<NodeId>,
     /// Volumes with a running operation.
     busy: OrdSet<VolumeId>,
+    /// Each `x-shoal-backup` by mount source, as a stack and a position among its volumes.
+    policies: OrdMap<PathBuf, OrdSet<(StackId, usize)>>,
 }
 
 impl VolumeIndex {
@@ -42,6 +45,12 @@ impl VolumeIndex {
                 };
                 for user in &volume.users {
                     set(&mut self.by_service, &user.service, volume.id, add);
+                }
+            }
+            Object::Stack(stack) => {
+                let volumes = stack.spec.volumes.iter().enumerate();
+                for (at, volume) in volumes.filter(|(_, volume)| volume.backup.is_some()) {
+                    set(&mut self.policies, &PathBuf::from(&volume.name), (stack.id, at), add);
                 }
             }
             Object::Task(task) if task.holds_resources() => {
@@ -89,6 +98,18 @@ impl Store {
     #[must_use]
     pub fn volume(&self, id: VolumeId) -> Option<&Arc<Volume>> {
         self.tables.volumes.get(&id)
+    }
+
+    /// Returns the backup policies that stacks declare for a volume name or host path.
+    pub(crate) fn backup_policies<'a>(
+        &'a self,
+        source: &str,
+    ) -> impl Iterator<Item = (&'a Stack, &'a BackupPolicy)> + use<'a> {
+        let found = self.volume_index.policies.get(&PathBuf::from(source));
+        found.into_iter().flatten().filter_map(move |&(id, at)| {
+            let stack = &**self.stack(id)?;
+            Some((stack, stack.spec.volumes.get(at)?.backup.as_ref()?))
+        })
     }
 
     /// Returns all volume records in ID order.

@@ -66,3 +66,23 @@ fn only_an_admin_restores_host_paths_and_network_volumes() {
         assert_eq!(verdict, expected, "{name}");
     }
 }
+
+#[test]
+fn ending_backups_without_an_opt_out_needs_the_grant() {
+    let (mut cluster, plain) = (cluster(), with_volume("a", "a_data"));
+    let mut object = (**cluster.store.cluster().unwrap()).clone();
+    object.state.backup.get_or_insert_default().policy = Some(v1::BackupPolicy::default());
+    cluster.put(object);
+    let mut spec = plain.clone();
+    spec.volumes[0].backup = Some(v1::BackupPolicy { stop: true, ..Default::default() });
+    deploy_as_admin(&mut cluster, spec);
+    assert_needs(&mut cluster, &plain, "backup=/backups");
+
+    deploy_as_admin(&mut cluster, plain.clone());
+    if cluster.store.volume_by_name("a_data").is_none() {
+        cluster.put(Volume::with_id(shoal_proto::VolumeId::from_bits(1), "a_data"));
+    }
+    let mut spec = plain;
+    container(&mut spec, "web").mounts[0].disposable = true;
+    assert_needs(&mut cluster, &spec, "backup=/backups");
+}

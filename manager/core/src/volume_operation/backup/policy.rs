@@ -26,7 +26,7 @@ use crate::store::{Stack, Store, Volume};
 
 /// Returns every `x-shoal-backup` outside clones, with its stack and its volume name or host path.
 pub fn all(store: &Store) -> impl Iterator<Item = (&Stack, &str, &BackupPolicy)> {
-    let stacks = store.stacks().filter(|one| !one.removing && one.spec.clone_origin.is_none());
+    let stacks = store.stacks().filter(|one| is_active(one));
     stacks.flat_map(|stack| {
         let volumes = stack.spec.volumes.iter();
         volumes.filter_map(move |volume| {
@@ -59,9 +59,14 @@ fn declared_in<'a>(
     source: &str,
     is_relevant: impl Fn(&Stack) -> bool,
 ) -> Option<(&'a Stack, &'a BackupPolicy)> {
-    let is_same = |name: &str| std::path::Path::new(name) == std::path::Path::new(source);
-    let found = all(store).filter(|(stack, name, _)| is_same(name) && is_relevant(stack));
-    found.map(|(stack, _, policy)| (stack, policy)).min_by_key(|(_, policy)| policy.disabled)
+    let found = store.backup_policies(source);
+    found
+        .filter(|(stack, _)| is_active(stack) && is_relevant(stack))
+        .min_by_key(|(_, policy)| policy.disabled)
+}
+
+fn is_active(stack: &Stack) -> bool {
+    !stack.removing && stack.spec.clone_origin.is_none()
 }
 
 /// Returns the policy for a backup of `volume`, with the volume's own repository. A `repository`
