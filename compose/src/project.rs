@@ -28,6 +28,8 @@ pub(crate) enum SeccompFileError {
 #[derive(Debug, Clone)]
 pub struct Project {
     pub(crate) name: String,
+    /// The project directory.
+    pub(crate) dir: String,
     /// Canonical tree, with short syntax expanded and defaults applied.
     pub(crate) root: Node,
     /// Services whose profiles are not active.
@@ -61,7 +63,7 @@ impl Project {
         }
         validate::check(&root, &inactive, &mut log);
         let seccomp = BTreeMap::new();
-        let mut project = Self { name, root, inactive, environments, seccomp, log };
+        let mut project = Self { name, dir: dir.to_owned(), root, inactive, environments, seccomp, log };
         project.read_files(files);
         project.read_seccomp_profiles(dir, files);
         project

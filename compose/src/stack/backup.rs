@@ -25,7 +25,33 @@ pub(super) fn read(
     log: &mut Log,
 ) -> Option<BackupPolicy> {
     let node = names.project.root.get("volumes")?.get(key)?.get(KEY)?;
+    if project_path(names, services, key).is_some() {
+        return None;
+    }
     convert(names, &mounts_of(services, volume), (&format!("volumes.{key}.{KEY}"), node), log)
+}
+
+/// Returns the project path that a remote deploy stores in the volume `key`, such as `./uploads` for
+/// `project-uploads`, unless a service mounts that volume by name.
+fn project_path<'a>(names: &ProjectIndex<'_>, services: &'a [StackService], key: &str) -> Option<&'a str> {
+    let rest = key.strip_prefix("project-")?;
+    if !mounts_of(services, &names.volumes.get(key)?.name).is_empty() {
+        return None;
+    }
+    let is_named = |path: &str| match rest.split_once('.') {
+        None => path == rest,
+        // The name of any other path consists of its words and a hash.
+        Some((slug, _)) => {
+            let words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
+            path != slug && words.filter(|word| !word.is_empty()).eq(slug.split('-'))
+        }
+    };
+    let dir = format!("{}/", names.project.dir.trim_end_matches('/'));
+    let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
+    let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
+    let mut paths = mounts.map(|mount| mount.source.as_str()).filter(|source| source.strip_prefix(dir.as_str()).is_some_and(is_named));
+    let first = paths.next()?;
+    paths.all(|other| other == first).then_some(first)
 }
 
 /// Returns an entry for each source of a bind mount that has a backup policy.
@@ -35,6 +61,14 @@ pub(super) fn read_paths(
     log: &mut Log,
 ) -> Vec<StackVolume> {
     let mut policies = BTreeMap::new();
+    for key in names.volumes.keys() {
+        let node = names.project.root.get("volumes").and_then(|all| all.get(key)?.get(KEY));
+        if let Some((source, node)) = project_path(names, services, key).zip(node) {
+            let path = format!("volumes.{key}.{KEY}");
+            let policy = convert(names, &mounts_of(services, source), (&path, node), log);
+            policies.extend(policy.map(|policy| (source, policy)));
+        }
+    }
     for (key, service) in names.project.services() {
         let mounts = service.get("volumes").map(Node::as_list).unwrap_or_default();
         for mount in mounts.iter().filter(|mount| mount.text_of("type") == Some("bind")) {

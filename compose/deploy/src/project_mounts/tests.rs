@@ -201,3 +201,19 @@ fn backup_policy_follows_a_project_path_to_its_data() {
     assert_eq!(holders(&remote, "/srv/media").unwrap(), ["/srv/media"]);
     assert_eq!(holders(&remote, "./dir/file"), None, "must not exclude all of ./dir");
 }
+
+#[test]
+fn backup_policy_can_name_the_volume_of_a_project_path() {
+    let remote = Cluster { home: None, ..cluster() };
+    for (cluster, expected) in [(cluster(), "/shop/dir"), (remote, "shop_project-dir")] {
+        let mut source = MemoryProject::new(
+            "services: {s: {image: i, volumes: ['./dir:/d']}}\n\
+             volumes: {project-dir: {x-shoal-backup: {stop: true}}}",
+        );
+        source.files.extend([("/shop/dir/file", "")]);
+        let mut stack = crate::load(&source, None).unwrap();
+        assert!(deliver(&source, &mut stack, &cluster).is_ok());
+        stack.spec.volumes.retain(|one| one.backup.is_some());
+        assert_eq!(Vec::from_iter(stack.spec.volumes.iter().map(|one| &*one.name)), [expected]);
+    }
+}
