@@ -35,7 +35,7 @@ impl Part<'_> {
         match self {
             Self::Service(spec) => fields::of_service(spec),
             Self::Network(spec) => fields::of(spec),
-            Self::Volume(volume) => fields::of(volume),
+            Self::Volume(volume) => fields::of_volume(volume),
             Self::Payload { spec, version } => {
                 let mut fields = fields::of(spec);
                 fields.insert("data".to_owned(), Field::new(version, Class::Secret));

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use prost::{Message, Name};
 use serde_json::Value;
 use shoal_proto::api::json;
+use shoal_proto::v1::{BackupPolicy, StackVolume};
 
 pub(super) use service::{REPLICAS, of_service};
 
@@ -51,9 +52,30 @@ impl Field {
     }
 }
 
-/// Returns the fields of a network, volume, secret or config.
+/// Returns the fields of a network, secret or config.
 pub(super) fn of<M: Message + Name>(message: &M) -> Fields {
     flatten(json::value(message))
+}
+
+/// Returns the fields of a volume. Its backup method is shown as a compose file selects it.
+pub(super) fn of_volume(volume: &StackVolume) -> Fields {
+    let mut fields = of(volume);
+    let Some(policy) = &volume.backup else { return fields };
+    fields.remove("x-shoal-backup.pause");
+    fields.remove("x-shoal-backup.disabled");
+    let implied = if policy.disabled {
+        Some(("x-shoal-backup", "false"))
+    } else if !policy.pause && !policy.stop && policy.dump.is_none() {
+        Some(("x-shoal-backup.stop", "false"))
+    } else {
+        let is_default = *policy == BackupPolicy { pause: true, ..BackupPolicy::default() };
+        is_default.then_some(("x-shoal-backup", "true"))
+    };
+    if !policy.stop {
+        fields.remove("x-shoal-backup.stop");
+    }
+    fields.extend(implied.map(|(key, text)| (key.to_owned(), Field::new(text, Class::Plain))));
+    fields
 }
 
 fn flatten(mut value: Value) -> Fields {
@@ -154,4 +176,24 @@ fn snake_case(name: &str) -> String {
         out.push(letter.to_ascii_lowercase());
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_method_has_its_compose_notation() {
+        for (pause, disabled, expected) in [
+            (true, false, "x-shoal-backup: true"),
+            (false, true, "x-shoal-backup: false"),
+            (false, false, "x-shoal-backup.stop: false"),
+        ] {
+            let backup = Some(BackupPolicy { pause, disabled, ..BackupPolicy::default() });
+            let mut fields = of_volume(&StackVolume { backup, ..StackVolume::default() });
+            fields.retain(|_, field| field.class == Class::Plain);
+            let shown = fields.iter().map(|(key, field)| format!("{key}: {}", field.text));
+            assert_eq!(Vec::from_iter(shown), [expected]);
+        }
+    }
 }
