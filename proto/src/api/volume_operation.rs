@@ -39,7 +39,8 @@ impl VolumeOperation {
         // Protocol version 9 has only the outcome.
         let mut lines = self.outcome.lines().map(str::to_owned);
         let snapshot_id = lines.next()?;
-        Some(BackupResult { snapshot_id, warnings: lines.collect(), ..BackupResult::default() })
+        let inconsistency = self.backup.iter().map(|job| job.inconsistency.as_str()).collect();
+        Some(BackupResult { snapshot_id, inconsistency, warnings: lines.collect(), ..BackupResult::default() })
     }
 
     /// Returns the ID of the node whose step the operation is waiting for, if any.

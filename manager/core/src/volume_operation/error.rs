@@ -40,8 +40,8 @@ pub enum OperationError {
     #[error("{0}")]
     Step(String),
     #[error(
-        "pausing services or reading a host path needs a release after 0.1 on node {0} and on all \
-         managers; upgrade them, or back up a named volume with --stop"
+        "copying a volume or reading a host path needs a release after 0.1 on node {0} and on all \
+         managers; upgrade them"
     )]
     CannotCapture(String),
     #[error("node {0} is down or was removed")]

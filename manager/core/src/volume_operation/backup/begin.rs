@@ -51,14 +51,26 @@ pub(crate) fn begin(
             operation.jobs.insert(volume.name.clone(), job);
             volumes.push(Arc::new(volume));
         }
-    } else if pauses(&policy) || volume.is_path() {
+    } else if volume.is_path() {
         return Err(OperationError::CannotCapture(volume.node_name));
     } else {
-        operation.backup = Some(BackupJob { policy: Some(policy), ..BackupJob::default() });
+        operation.backup = Some(job_for_old_node(policy, &volume.node_name));
         volumes.push(Arc::new(volume));
     }
     start_group(store, &volumes, &operation, context, changes)?;
     Ok(Started { id: operation.id, volumes: volumes.iter().map(|volume| volume.id).collect() })
+}
+
+/// Returns the job for a node that can neither pause services nor mark a snapshot as inconsistent.
+fn job_for_old_node(mut policy: BackupPolicy, node: &str) -> BackupJob {
+    let mut job = BackupJob::default();
+    if pauses(&policy) {
+        job.inconsistency = format!("node {node} must be upgraded before it can pause services");
+        policy.pause = false;
+        // The node's retention could delete the last consistent snapshot.
+        policy.keep.clear();
+    }
+    BackupJob { policy: Some(policy), ..job }
 }
 
 /// Returns whether neither the managers nor the volume's node are too old to make local copies.

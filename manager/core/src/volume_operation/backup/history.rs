@@ -65,9 +65,9 @@ pub(crate) fn record_result(
     status.succeeded_at = operation.started_at;
     status.snapshot_id.clone_from(&result.snapshot_id);
     status.warning = result.warnings.join("; ");
-    // An operation has `jobs` only if all managers can store the following fields.
+    // There are `jobs` or an inconsistency only if all managers can store the following fields.
     let job = operation.jobs.get(&volume.name);
-    status.result = job.and(Some(result));
+    status.result = Some(result).filter(|one| job.is_some() || !one.inconsistency.is_empty());
     if let Some(own) = job.filter(|job| job.manual).and_then(repository) {
         // Remember the location as the user gave it, without the volume's name.
         let parent = own.location.rsplit_once('/').map(|(parent, _)| parent);

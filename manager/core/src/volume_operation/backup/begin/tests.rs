@@ -123,7 +123,9 @@ fn old_node_gets_the_old_steps_and_is_never_asked_to_pause() {
     use VolumePhase::{Offline, Stopping, Succeeded};
 
     let mut cluster = cluster(9);
-    assert_eq!(start(&mut cluster, "data", ""), None);
+    let mut live = start(&mut cluster, "data", "").unwrap();
+    (live.phase, live.outcome) = (Succeeded.into(), "snapshot".into());
+    assert!(live.result("data").unwrap().inconsistency.contains("upgraded"));
     let started = start(&mut cluster, "stop", "").unwrap();
     assert!(started.backup.is_some() && started.jobs.is_empty());
     let phases = [false; 3].map(|saved| step(&mut cluster, "stop", saved));
