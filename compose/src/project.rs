@@ -63,7 +63,8 @@ impl Project {
         }
         validate::check(&root, &inactive, &mut log);
         let seccomp = BTreeMap::new();
-        let mut project = Self { name, dir: dir.to_owned(), root, inactive, environments, seccomp, log };
+        let mut project =
+            Self { name, dir: dir.to_owned(), root, inactive, environments, seccomp, log };
         project.read_files(files);
         project.read_seccomp_profiles(dir, files);
         project

@@ -4,6 +4,12 @@
 #     ctl service update --force backup_backup           # back up now
 #     ctl exec backup_db ls /backups
 #     ctl exec backup_db /restore.sh 20260131T033000.sql
+#
+# The dumps stay on this host. To survive its loss, set a policy, which covers both volumes:
+#
+#     ctl backup policy set --help
+#     ctl stack backup backup
+#     ctl stack restore backup
 services:
   db:
     image: mariadb

@@ -8,7 +8,8 @@
 #     ctl volume backup notes_data             # dump now
 #     ctl volume backup notes_data --stop      # or stop the database and save its files
 #     ctl volume snapshots notes_data
-#     ctl volume restore --help
+#     ctl stack restore notes                  # load the latest dump
+#     ctl stack clone notes staging --start    # a copy with its own data
 #
 # If the cluster has a policy ("ctl backup policy set"), the schedule, the retention rules, the
 # repository and its two secrets can be omitted.

@@ -33,7 +33,11 @@ pub(super) fn read(
 
 /// Returns the project path that a remote deploy stores in the volume `key`, such as `./uploads` for
 /// `project-uploads`, unless a service mounts that volume by name.
-fn project_path<'a>(names: &ProjectIndex<'_>, services: &'a [StackService], key: &str) -> Option<&'a str> {
+fn project_path<'a>(
+    names: &ProjectIndex<'_>,
+    services: &'a [StackService],
+    key: &str,
+) -> Option<&'a str> {
     let rest = key.strip_prefix("project-")?;
     if !mounts_of(services, &names.volumes.get(key)?.name).is_empty() {
         return None;
@@ -49,7 +53,9 @@ fn project_path<'a>(names: &ProjectIndex<'_>, services: &'a [StackService], key:
     let dir = format!("{}/", names.project.dir.trim_end_matches('/'));
     let tasks = services.iter().filter_map(|service| service.spec.as_ref()?.task.as_ref());
     let mounts = tasks.flat_map(|task| &task.container).flat_map(|container| &container.mounts);
-    let mut paths = mounts.map(|mount| mount.source.as_str()).filter(|source| source.strip_prefix(dir.as_str()).is_some_and(is_named));
+    let mut paths = mounts
+        .map(|mount| mount.source.as_str())
+        .filter(|source| source.strip_prefix(dir.as_str()).is_some_and(is_named));
     let first = paths.next()?;
     paths.all(|other| other == first).then_some(first)
 }

@@ -40,7 +40,12 @@ impl VolumeOperation {
         let mut lines = self.outcome.lines().map(str::to_owned);
         let snapshot_id = lines.next()?;
         let inconsistency = self.backup.iter().map(|job| job.inconsistency.as_str()).collect();
-        Some(BackupResult { snapshot_id, inconsistency, warnings: lines.collect(), ..BackupResult::default() })
+        Some(BackupResult {
+            snapshot_id,
+            inconsistency,
+            warnings: lines.collect(),
+            ..BackupResult::default()
+        })
     }
 
     /// Returns the ID of the node whose step the operation is waiting for, if any.
