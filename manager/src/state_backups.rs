@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use shoal_core::store::{Node, Store};
 use shoal_core::volume_operation::backup::run::{RunError, contents};
 use shoal_proto::NodeId;
-use shoal_proto::spec::image_name::without_digest;
+use shoal_proto::spec::image_name::{without_digest, without_tag};
 use shoal_proto::v1::images_client::ImagesClient;
 use shoal_proto::v1::state_backups_client::StateBackupsClient;
 use shoal_proto::v1::{
@@ -98,9 +98,16 @@ async fn try_save(
         lookups.push(pin_local(credentials, store, image, node));
     }
     let pinned: Vec<_> = stream::iter(lookups).buffered(MAX_CONCURRENT_RESOLVES).collect().await;
-    job.images.extend(pinned.into_iter().flatten());
-
-    let (state, key) = (store.clone(), job.repository.as_ref().map(key_of));
+    let (mut state, key) = (store.clone(), job.repository.as_ref().map(key_of));
+    for (mut image, worker) in pinned.into_iter().flatten() {
+        if let Some(worker) = worker {
+            let pinned = without_tag(&image.source.get_or_insert_default().reference);
+            contents::pin(&mut state, worker, &image.name, &pinned)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            image.name = pinned;
+        }
+        job.images.push(image);
+    }
     let encode = move || StateChunk::split(&backup::encode_with(&state, key));
     let encoded = shoal_spawn::blocking(encode).await;
     let mut chunks = encoded.map_err(|error| Status::internal(error.to_string()))?;
@@ -113,13 +120,14 @@ async fn try_save(
     }
 }
 
-/// Returns `image` with a digest, if it was created on `node` or else on this manager.
+/// Returns `image` with a digest, if it was created on `node` or else on this manager. Also returns
+/// the node if it is a worker, whose answer is not trusted.
 async fn pin_local(
     credentials: &Credentials,
     store: &Store,
     mut image: ImageToSave,
     node: Option<NodeId>,
-) -> Option<ImageToSave> {
+) -> Option<(ImageToSave, Option<NodeId>)> {
     let own = own_node(credentials, store).ok();
     let nodes = Vec::from_iter(node.and_then(|id| store.node(id)).into_iter().chain(own));
     for node in nodes {
@@ -128,7 +136,8 @@ async fn pin_local(
         let source = image.source.get_or_insert_default();
         source.reference = format!("{}@{digest}", without_digest(&image.name));
         source.set_origin(origin);
-        return (origin == ImageOrigin::Local).then_some(image);
+        let worker = node.raft_id.is_none().then_some(node.id);
+        return (origin == ImageOrigin::Local).then_some((image, worker));
     }
     None
 }
@@ -147,5 +156,10 @@ async fn resolve(
     let channel = node_client::connect(credentials, node, "/shoal.v1.Images/ResolveImage").await?;
     let request = ResolveImageRequest { reference: name.to_owned(), ..Default::default() };
     let found = ImagesClient::new(channel).resolve_image(request).await?.into_inner();
-    Ok((found.digest.clone(), found.origin()))
+    // The digest becomes part of a service's spec.
+    let hex = found.digest.strip_prefix("sha256:").unwrap_or_default();
+    match hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => Ok((found.digest.clone(), found.origin())),
+        false => Err(Status::invalid_argument("invalid digest")),
+    }
 }

@@ -217,6 +217,11 @@ impl RestorePoint {
         let mut fitting = snapshots.clone();
         fitting.retain(|one| if is_exact { is_of_run(one) } else { is_by(one.created_at, limit) });
         let volume = &point.volume;
+        let mut repositories = point.job.policy.iter().flat_map(|policy| &policy.repository);
+        if !is_exact && repositories.any(|one| !one.key_name.is_empty()) {
+            // A deleted volume of the same name may have belonged to another stack.
+            fitting.retain(|one| volume.is_source_of(one));
+        }
         if fitting.is_empty() {
             return Err(PointError::NoSnapshot(volume.name.clone()));
         }

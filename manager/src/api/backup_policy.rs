@@ -53,6 +53,10 @@ impl BackupPolicies for Api {
                         "another request has changed the backup policy; try again",
                     ));
                 }
+                let former = policy::config(store).and_then(|config| config.repositories.last());
+                if former.is_some_and(|former| former.location != update.location) {
+                    run::discard_all(store, changes);
+                }
                 let mut cluster = cluster(store)?.clone();
                 update.apply(&mut cluster.state, context);
                 changes.update(context, cluster);
@@ -124,8 +128,10 @@ impl Api {
         };
         let probe =
             self.probe_repository(&format!("{location}/{CLUSTER_REPOSITORY}"), secrets).await?;
-        // Volumes are backed up before the cluster's repository is created.
-        if probe.wrong_password || (probe.missing && update.replaces_key) {
+        // In a directory, volumes are backed up before the cluster's repository is created.
+        if probe.wrong_password
+            || (probe.missing && update.replaces_key && location.starts_with('/'))
+        {
             return Err(refused(format!(
                 "{location} has backups with another recovery key; pass that key with \
                  --recovery-key-file, or choose another location"

@@ -58,7 +58,7 @@ impl BackupRuns for Api {
     ) -> Result<Response<v1::GetBackupRunResponse>, Status> {
         let store = self.store().await?;
         let record = store.backup_run(&request.get_ref().id).ok_or_else(|| {
-            Status::not_found("no such backup run; newer runs may have replaced it")
+            Status::not_found("no such backup run; newer runs or a new location have replaced it")
         })?;
         Ok(Response::new(v1::GetBackupRunResponse { run: Some(record.run.clone()) }))
     }

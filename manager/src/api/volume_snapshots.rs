@@ -6,12 +6,13 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use shoal_core::lookup;
 use shoal_core::store::{Node, Store};
-use shoal_core::volume_operation::backup::check;
+use shoal_core::volume_operation::backup::{check, policy};
 use shoal_proto::v1::volumes_client::VolumesClient;
 use shoal_proto::v1::{
     BackupSource, DeleteSnapshotsRequest, DeleteSnapshotsResponse, ForgetSnapshotsRequest,
     ReadSnapshotsRequest, RestoreVolumeRequest, VolumeSnapshot, VolumeSnapshots,
 };
+use shoal_proto::volume::recovery_key::VOLUME_REPOSITORIES;
 use shoal_proto::volume::snapshot::{CLUSTER_REPOSITORY, select};
 use tonic::Status;
 
@@ -27,7 +28,7 @@ impl Api {
         source: &BackupSource,
     ) -> Result<(&'a Arc<Node>, ReadSnapshotsRequest), Status> {
         if source.volume == CLUSTER_REPOSITORY {
-            if self.user.as_ref().is_some_and(|user| !user.is_admin()) {
+            if self.is_deployer() {
                 return Err(Status::permission_denied("the cluster's backups need the admin role"));
             }
             if source.repository.is_some() || !source.node.is_empty() {
@@ -57,7 +58,25 @@ impl Api {
         source: &BackupSource,
     ) -> Result<Vec<VolumeSnapshot>, Status> {
         let (node, request) = self.repository_query(store, source)?;
-        self.read_snapshots(node, request).await
+        let shared = policy::keyed_repository(store, VOLUME_REPOSITORIES);
+        let is_shared = shared.is_some_and(|one| request.location.starts_with(&one.location));
+        let mut snapshots = self.read_snapshots(node, request).await?;
+        // A deleted volume of the same name may have belonged to another stack.
+        if is_shared && self.is_deployer() && !snapshots.is_empty() {
+            let volume = lookup::volume(store, &source.volume).ok();
+            snapshots.retain(|one| volume.is_some_and(|volume| volume.is_source_of(one)));
+            if snapshots.is_empty() {
+                return Err(Status::permission_denied(
+                    "the snapshots of a deleted volume need the admin role; to get your stack's \
+                     data back, use \"ctl stack restore\"",
+                ));
+            }
+        }
+        Ok(snapshots)
+    }
+
+    fn is_deployer(&self) -> bool {
+        self.user.as_ref().is_some_and(|user| !user.is_admin())
     }
 
     /// Lists a volume's snapshots, including those of manual backups to other repositories. Fails
@@ -101,13 +120,16 @@ impl Api {
     }
 
     /// Adds the repository to a request for a snapshot that a manual backup has put elsewhere.
+    /// Also pins a deployer's request to a snapshot that the deployer may read.
     pub(super) async fn locate_snapshot(
         &self,
         mut request: RestoreVolumeRequest,
     ) -> Result<RestoreVolumeRequest, Status> {
         let (store, source) = (self.store().await?, request.source.get_or_insert_default());
         match &check::sources(&store, source)[..] {
-            [only] => source.clone_from(only),
+            [only] if !self.is_deployer() || policy::config(&store).is_none() => {
+                source.clone_from(only)
+            }
             _ => {
                 let all = self.volume_snapshots(source).await?;
                 let fail = |text: String| {
@@ -122,7 +144,7 @@ impl Api {
                 if request.snapshot.is_empty() && !all.warnings.is_empty() && !is_last {
                     return Err(fail("the latest snapshot cannot be found; give an ID".to_owned()));
                 }
-                source.repository.clone_from(&found.repository);
+                source.repository = found.repository.clone().or(source.repository.take());
                 request.snapshot.clone_from(&found.id);
             }
         }

@@ -13,22 +13,37 @@ use crate::raft::Commit;
 
 /// Longest sleep until a scheduled run, because the wall clock may be adjusted.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// Pause between steps, per volume of the runs. Each step rewrites a whole run, so a large run
+/// advances in batches.
+const PAUSE_PER_VOLUME: Duration = Duration::from_millis(1);
 
 pub(super) struct BackupRunLoop {
     env: Arc<dyn Environment>,
     /// Saves the state for one run at a time, because expiring a backup locks the repository.
     saves: Jobs<(String, Result<SavedState, RunError>)>,
     has_runs: bool,
+    /// Uptime before which no step starts.
+    paused_until: Duration,
 }
 
 impl BackupRunLoop {
     pub(super) fn new(env: &Arc<dyn Environment>) -> Self {
-        Self { env: Arc::clone(env), saves: Jobs::new(), has_runs: false }
+        Self {
+            env: Arc::clone(env),
+            saves: Jobs::new(),
+            has_runs: false,
+            paused_until: Duration::ZERO,
+        }
     }
 }
 
 impl Loop for BackupRunLoop {
     fn step(&mut self, store: &Store, now: &mut Now<'_>) -> Step {
+        if now.uptime < self.paused_until {
+            return Step::sleep_until(self.paused_until);
+        }
+        let volumes = run::unfinished(store).flat_map(|one| &one.run.volumes);
+        self.paused_until = now.uptime + volumes.map(|_| PAUSE_PER_VOLUME).sum::<Duration>();
         let mut changes = Changes::default();
         self.saves
             .finished

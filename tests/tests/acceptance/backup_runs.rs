@@ -71,6 +71,7 @@ fn images_of_a_worker_and_of_the_registry_return_on_an_empty_host() {
     ctl(&spare, 0, &format!("cluster restore {} --recovery-key-file {key}", repository.display()));
     ctl(&spare, 0, "cluster drill");
     assert_eq!(in_volume(&spare, "cat /name"), "unpinned");
+    assert_ne!(spare.ctl(&["image", "inspect", "unpinned:latest"]).code, 0, "the tag of a worker");
     assert_eq!(ctl(&spare, 0, "run --rm cluster/unused cat /name").stdout, "cluster/unused");
 }
 
@@ -109,6 +110,14 @@ fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     let restored = ctl(agent, 0, "stack restore app --force");
     assert!(restored.stderr.contains("skipping the newer backup"), "{restored:?}");
     assert_eq!(in_volume(agent, "cat file"), "saved\n");
+
+    let restore = || agent.ctl_with_token(&own, &["volume", "restore", "--force", "app_data"]);
+    let same_volume = restore();
+    assert_eq!(same_volume.code, 0, "{same_volume:?}");
+    ctl(agent, 0, "stack rm --volumes --force app");
+    deploy(agent, "image: busybox");
+    let reused_name = restore();
+    assert!(reused_name.stderr.contains("of a deleted volume"), "{reused_name:?}");
 }
 
 #[test]

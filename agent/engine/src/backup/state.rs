@@ -15,8 +15,10 @@ use shoal_proto::v1::{
     ProbeRepositoryResponse, SaveStateJob, SavedState,
 };
 
+use super::restic::Restic;
 use super::scratch::Scratch;
 use super::{Backup, BackupError, Source};
+use crate::helper::MountAccess;
 use crate::node::Node;
 
 const STATE_FILE: &str = "state";
@@ -30,6 +32,9 @@ pub enum StateError {
     /// The repository has another password.
     #[error("the recovery key does not open {0}")]
     WrongKey(String),
+    /// The repository can be read, but not written.
+    #[error("cannot write to the repository; check the permissions of its credentials: {0}")]
+    ReadOnly(Box<dyn std::error::Error + Send + Sync>),
     /// restic failed.
     #[error(transparent)]
     Restic(Box<dyn std::error::Error + Send + Sync>),
@@ -119,6 +124,8 @@ impl StateRepository {
         })
     }
 
+    /// Opens the repository. Only a write shows what S3 credentials permit, so a remote repository is
+    /// also created or locked.
     pub(crate) async fn probe(&self) -> Result<ProbeRepositoryResponse, StateError> {
         let (missing, wrong_password) = match self.list().await {
             Ok(_) => (false, false),
@@ -126,6 +133,18 @@ impl StateRepository {
             Err(StateError::WrongKey(_)) => (false, true),
             Err(error) => return Err(error),
         };
+        if !wrong_password && !self.location.starts_with('/') {
+            let restic =
+                Restic::new(&self.node, &self.location, &self.secrets, MountAccess::Write)?;
+            let written = match missing {
+                true => restic.init().await,
+                false => restic.run(&["key", "list"]).await.map(drop),
+            };
+            match written {
+                Ok(()) | Err(BackupError::Locked(_)) => {}
+                Err(error) => return Err(StateError::ReadOnly(Box::new(error))),
+            }
+        }
         Ok(ProbeRepositoryResponse { missing, wrong_password })
     }
 

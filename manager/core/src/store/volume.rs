@@ -106,6 +106,12 @@ impl Volume {
         self.is_path() || self.storage.shared || !self.storage.options.is_empty()
     }
 
+    /// Returns whether `snapshot` has the data of this record, not of another with the same name.
+    #[must_use]
+    pub fn is_source_of(&self, snapshot: &v1::VolumeSnapshot) -> bool {
+        snapshot.history.starts_with(&self.id.to_string())
+    }
+
     /// Returns whether no container can have written to the current copy.
     #[must_use]
     pub fn is_unwritten(&self) -> bool {

@@ -28,6 +28,9 @@ fn image_path(name: &str) -> String {
 pub(super) async fn write(node: &Node, job: &SaveStateJob, dir: &Path) -> io::Result<SavedState> {
     let mut saved = SavedState::default();
     for image in &job.images {
+        if saved.images.contains(&image.name) {
+            continue;
+        }
         let own = dir.join(image_path(&image.name));
         fs::create_dir_all(&own).await?;
         match write_image(node, image, &own).await {

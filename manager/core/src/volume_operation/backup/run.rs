@@ -268,6 +268,11 @@ fn update(
     }
 }
 
+/// Deletes all runs, because their snapshots are in a location that the policy no longer uses.
+pub fn discard_all(store: &Store, changes: &mut Changes) {
+    store.backup_runs().for_each(|record| changes.delete(&Object::BackupRun(Arc::clone(record))));
+}
+
 /// Keeps, per stack, the latest runs, the last that saved the state and the last that succeeded.
 fn prune(store: &Store, changes: &mut Changes) {
     let (mut counts, mut outcomes) = (BTreeMap::new(), BTreeSet::new());

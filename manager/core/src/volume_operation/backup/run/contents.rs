@@ -1,17 +1,18 @@
 //! Determines what the snapshot at the end of a run contains, besides the store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use shoal_proto::NodeId;
 use shoal_proto::spec::image_name::{CLUSTER, split_registry};
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{
-    BackupRun, BackupSummary, ClusterRepositoryRequest, ImageOrigin, ImageToSave, MountType,
-    PayloadKind, PullPolicy, ReplicateImageRequest, SaveStateJob, ServiceSpec, TaskSpec,
+    BackupRun, BackupSummary, ClusterRepositoryRequest, ImageLimit, ImageOrigin, ImageToSave,
+    MountType, PayloadKind, PullPolicy, ReplicateImageRequest, SaveStateJob, ServiceSpec, TaskSpec,
 };
 
 use super::RunError;
-use crate::store::{Stack, StackRevision, Store};
+use crate::store::{Change, Conflict, Stack, StackRevision, Store};
 use crate::volume_operation::backup::policy;
 
 /// The contents of a run's snapshot.
@@ -124,22 +125,53 @@ fn images(store: &Store, run: &BackupRun, stacks: &[&Stack]) -> Vec<(ImageToSave
 
     let platforms = store.nodes().filter_map(|node| node.description.platform.as_ref());
     let platforms: BTreeSet<Platform> = platforms.map(Platform::from).collect();
-    let mut images: BTreeMap<&str, (ImageToSave, Option<NodeId>)> = BTreeMap::new();
+    let mut images: BTreeMap<(&str, Option<NodeId>), ImageToSave> = BTreeMap::new();
     for (stack, spec) in specs {
         let Some(task) = &spec.task else { continue };
         for (name, origin) in images_of(task) {
-            let (image, node) = images.entry(name).or_default();
+            let node = if origin.is_none() { latest_node(store, &spec.name) } else { None };
+            let image = images.entry((name, node)).or_default();
             name.clone_into(&mut image.name);
             image.stacks.extend(stack.cloned());
             let source: &mut ReplicateImageRequest = image.source.get_or_insert_default();
             source.platforms.extend(task.image_platforms(&platforms).into_iter().map(Into::into));
-            match origin {
-                Some(origin) => (source.reference, source.origin) = (name.into(), origin.into()),
-                None => *node = node.or_else(|| latest_node(store, &spec.name)),
+            if let Some(origin) = origin {
+                (source.reference, source.origin) = (name.into(), origin.into());
             }
         }
     }
-    images.into_values().collect()
+    images.into_iter().map(|((_, node), image)| (image, node)).collect()
+}
+
+/// Replaces the image `name` with `pinned` in the services that run on `worker`, in a copy of the
+/// store that is about to be saved. A restored tag would let the worker choose what others run.
+///
+/// # Errors
+///
+/// Fails if the store rejects a changed service.
+pub fn pin(store: &mut Store, worker: NodeId, name: &str, pinned: &str) -> Result<(), Conflict> {
+    let mut changes = Vec::new();
+    for old in store.services() {
+        let is_user = old.spec.task.iter().any(|task| images_of(task).contains(&(name, None)));
+        if !is_user || latest_node(store, &old.spec.name) != Some(worker) {
+            continue;
+        }
+        let mut service = (**old).clone();
+        let task = Arc::make_mut(&mut service.spec).task.get_or_insert_default();
+        if old.image() == name {
+            task.set_image_origin(ImageOrigin::Local);
+            task.set_pull(PullPolicy::default());
+        }
+        let container = task.container.get_or_insert_default();
+        let mounts = container.mounts.iter_mut().filter(|one| one.r#type() == MountType::Image);
+        let names = mounts.map(|mount| &mut mount.source).chain([&mut container.image]);
+        names.filter(|one| one.as_str() == name).for_each(|one| pinned.clone_into(one));
+        let limits = old.image_limits.iter().filter(|limit| limit.image == name).cloned();
+        let limits = limits.map(|limit| ImageLimit { image: pinned.to_owned(), ..limit });
+        service.image_limits = old.image_limits.iter().cloned().chain(limits).collect();
+        changes.push(Change::Put { expected: old.meta.version, object: service.into() });
+    }
+    store.apply(store.version() + 1, changes).map(drop)
 }
 
 /// Returns the node of a service's running task, or else of its latest task.

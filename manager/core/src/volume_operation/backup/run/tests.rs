@@ -153,7 +153,9 @@ fn missed_times_start_one_run_that_leaves_a_volume_to_its_own_schedule() {
     assert_eq!(snapshots(&point), ["", "bbbbbbbb", "cccccccc"]);
 
     let created_at = Some(cluster.now.into());
-    let listed = vec![VolumeSnapshot { id: "own".into(), created_at, ..Default::default() }];
+    let mut listed = vec![VolumeSnapshot { id: "own".into(), created_at, ..Default::default() }];
+    point.choose(0, listed.clone(), None, "").expect_err("a snapshot of another volume");
+    listed[0].history = point.volumes[0].volume.history().to_owned();
     point.choose(0, listed.clone(), Some((cluster.now - DAY).into()), "").unwrap_err();
     point.choose(0, listed.clone(), None, "").unwrap();
     assert_eq!((snapshots(&point)[0], point.warnings.len()), ("own", 1));
