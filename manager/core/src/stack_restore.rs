@@ -5,6 +5,7 @@
 //! before that commit leaves the stack as it was. The start that follows is an ordinary rollout.
 
 mod commit;
+mod constraints;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,10 @@ pub enum RestoreError {
          restore a copy with \"ctl stack clone --at\""
     )]
     Taken { volume: String, service: String },
+    #[error(
+        "{0}; name the node that replaces a lost node with --node, or change the service's constraints"
+    )]
+    Unplaced(OperationError),
     #[error(transparent)]
     Lookup(#[from] LookupError),
     #[error(transparent)]

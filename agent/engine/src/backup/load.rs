@@ -23,7 +23,6 @@ use tokio::time::timeout;
 
 use super::save::DEFAULT_TIMEOUT;
 use super::{BackupError, until_disk_full};
-use crate::container::health::failure;
 use crate::container::send_signal;
 use crate::node::Node;
 use database::Database;
@@ -66,7 +65,7 @@ pub(crate) async fn load(
     let errors =
         errors.map_err(|error| BackupError::Load { volume, reason: format!("{error:#}") })?;
     let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
-    Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported: {errors}")))
+    Ok((!errors.is_empty()).then(|| format!("the load command succeeded, but reported:\n{errors}")))
 }
 
 async fn run(
@@ -153,4 +152,10 @@ async fn wait(
             }
         }
     }
+}
+
+/// Describes an exit. The output can quote rows, so it starts on the second line, which the managers
+/// show only to the service's owners.
+fn failure(code: i32, output: &str) -> String {
+    format!("exit code {code}\n{output}").trim_end().to_owned()
 }

@@ -22,6 +22,8 @@ enum Action {
     MaskEntry,
     /// Removes the command from an event action of the form `exec_start: COMMAND`.
     MaskExec,
+    /// Keeps the first line of a message. The rest is the output of a database, which can quote rows.
+    MaskOutput,
     /// Redacts a nested message of the named type.
     Descend(String),
 }
@@ -38,7 +40,8 @@ pub struct Redaction {
 type OwnerTest = fn(&Policy<'_>, &str) -> Option<bool>;
 
 /// The messages that their owners see in full, each with the field that identifies the owner.
-const OWNERS: [(&str, &str, OwnerTest); 4] = [
+const OWNERS: [(&str, &str, OwnerTest); 5] = [
+    ("VolumeOperation", "id", |policy, id| Some(policy.owns_restore(id))),
     ("Stack", "id", |policy, id| Some(policy.manages_id(id.parse().ok()))),
     ("Service", "stack_id", |policy, id| Some(policy.manages_id(id.parse().ok()))),
     ("Task", "service_id", |policy, id| {
@@ -79,6 +82,14 @@ static RULES: LazyLock<BTreeMap<String, Redaction>> = LazyLock::new(|| {
 fn marked_action(field: &FieldDescriptor) -> Option<Action> {
     if field.full_name() == "shoal.v1.HistoryEntry.action" {
         return Some(Action::MaskExec);
+    }
+    if matches!(
+        field.full_name(),
+        "shoal.v1.VolumeOperation.error"
+            | "shoal.v1.BackupResult.warnings"
+            | "shoal.v1.RecoveredVolume.message"
+    ) {
+        return Some(Action::MaskOutput);
     }
     let is_marked = field.options().get_field_by_name("debug_redact")?.as_bool()?;
     is_marked.then(|| match field.kind() {
@@ -153,6 +164,7 @@ impl Policy<'_> {
         for Field { number, encoded, value } in fields {
             let replacement = match rules.actions.get(&number) {
                 Some(Action::Omit) => continue,
+                Some(Action::MaskOutput) => mask_after(value, b'\n'),
                 Some(Action::MaskVariable) => mask_after(value, b'='),
                 Some(Action::MaskExec) if value.starts_with(b"exec_") => mask_after(value, b' '),
                 Some(Action::MaskEntry) => {

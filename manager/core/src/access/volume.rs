@@ -134,16 +134,44 @@ impl Policy<'_> {
         self.check_repository(source.repository.as_ref())
     }
 
-    /// Rejects the start of a restore that writes outside the agent's data directory.
+    /// Rejects the start of a restore that writes outside the agent's data directory, or that loads a
+    /// dump in a service that the user may not enter.
     pub(super) fn check_restore(&self, volume: &Volume) -> Result<(), Denied> {
         let old = self.store.volume(volume.id).and_then(|old| old.running_operation());
-        let starts = volume.running_operation().is_some_and(|new| {
+        let started = volume.running_operation().filter(|new| {
             new.kind() == VolumeOperationKind::Restore && old.is_none_or(|old| old.id != new.id)
         });
-        match starts && policy::needs_admin(self.store, volume) {
-            true => Err(Denied::Admin { subject: format!("restoring {volume}") }),
-            false => Ok(()),
+        let Some(started) = started else { return Ok(()) };
+        if policy::needs_admin(self.store, volume) {
+            return Err(Denied::Admin { subject: format!("restoring {volume}") });
         }
+        // A stack's restore checks the services of its own revision.
+        let has_plan = self.pending.values().any(|one| matches!(one, Object::Restore(_)));
+        let job = started.job(&volume.name).filter(|_| !has_plan);
+        job.map_or(Ok(()), |job| self.check_load(job))
+    }
+
+    /// Checks that the user may enter the service that loads a dump, because a dump can run commands.
+    pub(crate) fn check_load(&self, job: &shoal_proto::v1::BackupJob) -> Result<(), Denied> {
+        let commands = job.policy.iter().flat_map(|policy| &policy.load);
+        self.check_entered(commands.map(|load| load.service.as_str()).collect())
+    }
+
+    /// Returns whether the operation is a restore whose dumps only the user's services load.
+    pub(super) fn owns_restore(&self, id: &str) -> bool {
+        let mut all = self.store.volumes().filter_map(|volume| volume.operation.as_ref());
+        all.find(|one| one.id == id && one.kind() == VolumeOperationKind::Restore).is_some_and(
+            |one| {
+                let policies = one.jobs.values().flat_map(|job| &job.policy);
+                let mut loads = policies.flat_map(|policy| &policy.load).peekable();
+                loads.peek().is_some()
+                    && loads.all(|load| {
+                        self.store
+                            .service_by_name(&load.service)
+                            .is_some_and(|one| self.manages_id(one.stack))
+                    })
+            },
+        )
     }
 
     pub(super) fn check_repository(

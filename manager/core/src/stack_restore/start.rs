@@ -6,7 +6,8 @@ use shoal_proto::v1::{
 };
 use shoal_proto::{Feature, NodeId, StackId};
 
-use super::{RestoreError, commit, services, version};
+use super::{RestoreError, commit, constraints, services, version};
+use crate::access::Policy;
 use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::lookup;
@@ -17,7 +18,7 @@ use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volum
 use crate::upgrade::cluster_protocol;
 use crate::volume::mounts;
 use crate::volume_operation::restore::{self, Fill, loader, reachable_node};
-use crate::volume_operation::{epoch, node_name};
+use crate::volume_operation::{OperationError, epoch, node_name};
 
 /// The user who requests a restore.
 #[derive(Debug, Clone, Copy, Default)]
@@ -57,6 +58,10 @@ pub fn start(
         ..StackRestore::default()
     };
     let mut plan = plan(store, point, requester, &mut status);
+    if let Some(spec) = &mut plan.spec {
+        let fallback = node.and_then(|id| store.node(id)).map(|node| &**node);
+        status.warnings.extend(constraints::adapt(store, spec, fallback));
+    }
     // The volumes must suit the services of the restored revision, which do not exist yet.
     let next = applied(store, &commit::deploy(store, &status, &plan, context)?)?;
     status.changes = stack_history::describe_changes(store, &next, name);
@@ -70,10 +75,18 @@ pub fn start(
         if loader.is_none() && fill.job.policy.iter().any(|policy| policy.dump.is_some()) {
             return Err(RestoreError::NoLoad(fill.volume.to_string()));
         }
+        if let Some(access) = requester.access {
+            Policy::new(&next, access).check_load(&fill.job)?;
+        }
         plan.loaders.extend(loader.map(|loader| (fill.volume.name.clone(), loader)));
         fills.push(fill);
     }
-    restore::fill_batch(&next, fills, &status.id, context, changes)?;
+    restore::fill_batch(&next, fills, &status.id, context, changes).map_err(
+        |error| match error {
+            OperationError::Unsuitable { .. } => RestoreError::Unplaced(error),
+            _ => error.into(),
+        },
+    )?;
     status.volumes = changes.as_slice().iter().filter_map(|one| describe(store, one)).collect();
     status.warnings.extend(host_path_warning(&status.volumes));
     let plan = Some(plan);

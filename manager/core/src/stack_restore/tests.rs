@@ -14,13 +14,14 @@ use shoal_proto::v1::{
 use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::*;
+use crate::access::{Policy, Redaction};
 use crate::control_loops::Control;
 use crate::deploy::{deploy_stack, remove_stack};
 use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::stack_history::{self, Cause};
 use crate::store::{self, Meta, Node, Volume};
 use crate::testing::{Cluster, declared, node, stack_spec};
-use crate::volume_operation::restore::reachable_node;
+use crate::volume_operation::restore::{Fill, fill, reachable_node};
 use crate::volume_operation::{cancel, report, steps};
 
 /// More steps than any scenario needs to converge.
@@ -346,4 +347,87 @@ fn completed_seed_does_not_run_again_on_restored_or_cloned_data() {
     });
     site.run(MAX_STEPS);
     assert!(site.0.store.tasks().all(|task| !task.service_name.ends_with("seed")));
+}
+
+#[test]
+fn constraint_on_a_lost_node_gives_way_to_the_current_one_or_the_chosen_node() {
+    let (mut site, mut point) = Site::new();
+    let (lost, other) = (site.volume("app_data"), site.volume("app_files").node_name);
+    let pin = |spec: &mut StackSpec| {
+        let placement =
+            declared(spec, "db").task.get_or_insert_default().placement.get_or_insert_default();
+        placement.constraints = vec![format!("node.hostname=={}", lost.node_name)];
+    };
+    let mut pinned = app(2);
+    pin(&mut pinned);
+    pin(&mut point.revision.snapshot);
+    site.set_state(lost.node.unwrap(), NodeState::Down);
+    Site(site.0.clone()).start(&point).unwrap();
+    site.deploy(&pinned);
+    assert!(matches!(site.start(&point), Err(RestoreError::Unplaced(_))));
+    site.0.commit(|store, context, changes| {
+        start(store, (&point, &other), Requester::default(), context, changes).unwrap()
+    });
+    site.run(MAX_STEPS);
+    assert_eq!(site.running(), ["db:1", "web:1"]);
+}
+
+fn deployer(stack: &str) -> Access {
+    Access { role: UserRole::Deployer.into(), stacks: vec![stack.into()], ..Access::default() }
+}
+
+#[test]
+fn deployer_loads_no_dump_in_a_privileged_service() {
+    let (mut site, mut point) = Site::new();
+    let (access, mut spec) = (deployer("app"), app(2));
+    for privileged in [false, true] {
+        declared(&mut spec, "db")
+            .task
+            .get_or_insert_default()
+            .container
+            .get_or_insert_default()
+            .privileged = privileged;
+        site.deploy(&spec);
+        point.revision = stack_history::as_running(&site.0.store, "app").unwrap();
+        let one =
+            Fill { volume: site.volume("app_data"), job: point.volumes[0].job.clone(), node: None };
+        let (of_volume, _) = site.0.propose(|store, context, changes| {
+            fill(store, vec![one], context, changes).unwrap();
+            Policy::new(store, &access).authorize_changes(changes)
+        });
+        assert_eq!(of_volume.is_err(), privileged, "{of_volume:?}");
+        let (of_stack, _) = site.0.propose(|store, context, changes| {
+            start(
+                store,
+                (&point, ""),
+                Requester { author: None, access: Some(&access) },
+                context,
+                changes,
+            )?;
+            Policy::new(store, &access).authorize_changes(changes).map_err(RestoreError::from)
+        });
+        assert_eq!(of_stack.is_err(), privileged, "{of_stack:?}");
+    }
+}
+
+#[test]
+fn only_the_owner_reads_the_output_of_a_load() {
+    let (mut site, point) = Site::new();
+    let id = site
+        .start(&point)
+        .unwrap()
+        .volumes
+        .into_iter()
+        .find(|one| one.name == "app_data")
+        .unwrap()
+        .operation_id;
+    site.run_agent("app_data", "exit code 1\nROW");
+    site.run(MAX_STEPS);
+    let status = crate::volume_operation::status(&site.0.store, &id).unwrap().encode_to_vec();
+    let rules = Redaction::of_responses("/shoal.v1.Control/GetVolumeOperation").unwrap();
+    for (stack, is_shown) in [("app", true), ("blog", false)] {
+        let shown = Policy::new(&site.0.store, &deployer(stack)).redact(rules, &status).unwrap();
+        let text = String::from_utf8_lossy(&shown);
+        assert!(text.contains("exit code 1") && text.contains("ROW") == is_shown, "{text}");
+    }
 }

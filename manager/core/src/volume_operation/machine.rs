@@ -74,6 +74,10 @@ pub(super) fn poll(
     if !operation.step_done && !has_no_step {
         return Ok(false);
     }
+    // A stack's restore was checked against the services that its commit deploys.
+    if store.restore_plan(&operation.batch).is_some() {
+        return Ok(true);
+    }
     // Services and nodes may have changed since the operation started.
     group::check_target(store, volumes, target).map(|()| true)
 }

@@ -176,6 +176,7 @@ fn isolated(spec: &ContainerSpec) -> ContainerSpec {
         uts_mode: String::new(),
         extra_hosts: Vec::new(),
         links: Vec::new(),
+        privileged: false,
         devices: Vec::new(),
         log: Some(LogDriver { name: "none".to_owned(), ..LogDriver::default() }),
         read_only: false,

@@ -75,7 +75,8 @@ fn ended_operation(old: &Volume, new: &Volume) -> Option<EntryBuilder> {
     };
     Some(match ended.error.as_str() {
         "" => entry(&ended.kind().to_string()),
-        error => entry(&format!("{}_failed", ended.kind())).with("error", error),
+        error => entry(&format!("{}_failed", ended.kind()))
+            .with("error", error.lines().next().unwrap_or_default()),
     })
 }
 
