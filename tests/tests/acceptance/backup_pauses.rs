@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::backup_lab::BackupLab;
 use shoal_tests::bench_stats::processes;
-use shoal_tests::{Agent, images_missing, serial_guard, skip, timeout_multiplier, until};
+use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, timeout_multiplier, until};
 
 use crate::data_safety::backups::{ctl, deploy, helper_of, in_volume};
 
@@ -179,4 +179,24 @@ fn database_does_not_wait_for_a_slow_repository() {
         });
         assert!(restarted.elapsed() > Duration::from_secs(5), "the upload ended first");
     }
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn drain_moves_a_volume_after_its_backup() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let cluster = TestCluster::start(1, 1);
+    let manager = &cluster.managers[0];
+    ctl(manager, 0, "volume create app_data");
+    let dump = "dump: [sh, -c, 'touch /data/started; sleep 5; echo dump']";
+    deploy(manager, manager.dir().to_str().unwrap(), dump);
+    scope(|scope| {
+        scope.spawn(|| manager.must(&BACKUP));
+        until("the dump runs", || in_volume(manager, "ls"), |all| all.contains("started"));
+        let drained = ctl(manager, 0, "node drain --move-volumes m1");
+        assert!(drained.stdout.contains("Moved app_data to w1"), "{drained:?}");
+    });
 }

@@ -2,18 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::{
-    GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState,
+    ClusterVolume, VolumeOperationKind as Kind, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState,
 };
 use tonic::Code;
 
 use super::operation::{follow, wait_for_users};
 use crate::client::Client;
 use crate::ui::output;
+
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options for `ctl volume move`.
 #[derive(Debug, Args)]
@@ -65,10 +68,18 @@ pub(in crate::command) async fn empty_node(
     node: &str,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
-    let mut tried = BTreeSet::new();
+    let (mut tried, mut has_waited) = (BTreeSet::new(), false);
     loop {
-        let request = GetNodeImpactRequest { node: node.to_owned() };
-        let volumes = client.control.get_node_impact(request).await?.into_inner().volumes;
+        let volumes = node_volumes(client, node).await?;
+        if volumes.iter().any(is_backing_up) {
+            if !std::mem::replace(&mut has_waited, true) {
+                output::note(format!(
+                    "Waiting for the backups on {node}; \"ctl volume cancel VOLUME\" ends a backup"
+                ));
+            }
+            tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
+            continue;
+        }
         let mut movable = volumes.into_iter().filter(|volume| {
             volume.state() == VolumeState::Ready
                 && !volume.per_node
@@ -77,9 +88,14 @@ pub(in crate::command) async fn empty_node(
         let Some(volume) = movable.find(|volume| tried.insert(volume.id.clone())) else {
             return Ok(ExitCode::SUCCESS);
         };
-        let request = MoveVolumeRequest { name: volume.id, to: String::new(), force };
+        let request = MoveVolumeRequest { name: volume.id.clone(), to: String::new(), force };
         match client.control.move_volume(request).await {
             Err(status) if status.code() == Code::FailedPrecondition => {
+                // A backup may have started since the volumes were listed.
+                if node_volumes(client, node).await?.iter().any(is_backing_up) {
+                    tried.remove(&volume.id);
+                    continue;
+                }
                 output::note(format!("warning: cannot move {}: {}", volume.name, status.message()));
             }
             started => {
@@ -92,4 +108,15 @@ pub(in crate::command) async fn empty_node(
             }
         }
     }
+}
+
+async fn node_volumes(client: &mut Client, node: &str) -> anyhow::Result<Vec<ClusterVolume>> {
+    let request = GetNodeImpactRequest { node: node.to_owned() };
+    Ok(client.control.get_node_impact(request).await?.into_inner().volumes)
+}
+
+fn is_backing_up(volume: &ClusterVolume) -> bool {
+    volume.operation.as_ref().is_some_and(|operation| {
+        operation.is_running() && matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
+    })
 }
