@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use shoal_files::atomic::{self, FileError};
+use shoal_proto::text::hex;
 use shoal_proto::v1::ClusterState;
 
 use crate::raft::DataKey;
@@ -176,10 +177,6 @@ pub fn store(dir: &Path, key: &DataKey, unlock: Option<&UnlockKey>) -> Result<()
         Some(unlock) => seal_line(&unlock.0, DATA_KEY_AAD, &digits),
     };
     Ok(atomic::write(&dir.join(FILE), text)?)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn unhex(digits: &str) -> Option<Vec<u8>> {

@@ -12,6 +12,7 @@ use std::path::Path;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use shoal_compose::{ServiceBuild, SourceFile, Stack, clean_path};
+pub(crate) use shoal_proto::text::hex;
 use shoal_proto::v1::{
     BuildSpec, ComposeProject, ImageOrigin, ProjectFile, SourceBuild, StackPayload, StackSource,
 };
@@ -113,10 +114,6 @@ pub(crate) fn fingerprint(build: &ServiceBuild) -> String {
 /// Returns the key of a secret or config in [`StackSource::payload_files`].
 pub(crate) fn payload_key(payload: &StackPayload) -> String {
     payload.spec.as_ref().map(|spec| format!("{}/{}", spec.kind(), spec.name)).unwrap_or_default()
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the rest of `path` if it is `dir` or is inside it.

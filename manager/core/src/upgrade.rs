@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use shoal_proto::v1::{ClusterVersions, NodeRole};
-use shoal_proto::{Feature, PROTOCOL_VERSION};
+use shoal_proto::{Feature, NodeId, PROTOCOL_VERSION};
 
 use crate::clock_random::Context;
 use crate::settings::Settings;
@@ -133,6 +133,12 @@ pub fn versions(store: &Store) -> ClusterVersions {
 /// Returns the nodes that receive the Raft log, including those that are down or being demoted.
 fn managers(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
     store.nodes().filter(|node| node.effective_role() == NodeRole::Manager)
+}
+
+/// Returns whether all managers have [`Feature::ClusterBackups`], and also `node` if it exists.
+pub(crate) fn has_cluster_backups(store: &Store, node: Option<NodeId>) -> bool {
+    let own = node.and_then(|id| store.node(id)).map(|node| node.description.protocol);
+    Feature::ClusterBackups.is_in(cluster_protocol(store).min(own.unwrap_or(u32::MAX)))
 }
 
 #[cfg(test)]

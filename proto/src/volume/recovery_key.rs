@@ -2,10 +2,12 @@
 //!
 //! Existing backups depend on the text form and on the derivation, so neither may ever change.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::str::FromStr;
 
 use ring::{digest, hmac};
+
+use crate::text::hex;
 
 /// The repository with the cluster state and images, relative to the policy's location.
 pub const CLUSTER_REPOSITORY: &str = "_cluster";
@@ -77,13 +79,6 @@ impl fmt::Debug for RecoveryKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RecoveryKey(…)")
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use shoal_tests::backup_lab::BackupLab;
 use shoal_tests::bench_stats::processes;
-use shoal_tests::{Agent, TestCluster, images_missing, serial_guard, skip, timeout_multiplier, until};
+use shoal_tests::{
+    Agent, TestCluster, images_missing, serial_guard, skip, timeout_multiplier, until,
+};
 
 use crate::data_safety::backups::{ctl, deploy, helper_of, in_volume};
 

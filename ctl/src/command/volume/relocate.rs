@@ -8,7 +8,8 @@ use anyhow::Context;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use shoal_proto::v1::{
-    ClusterVolume, VolumeOperationKind as Kind, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationStatus, VolumeState,
+    ClusterVolume, GetNodeImpactRequest, MoveVolumeRequest, VolumeOperationKind as Kind,
+    VolumeOperationStatus, VolumeState,
 };
 use tonic::Code;
 

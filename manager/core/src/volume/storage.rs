@@ -48,7 +48,13 @@ pub(crate) fn reconcile(
     if !Feature::ClusterBackups.is_in(cluster_protocol(store)) || store.is_paused() {
         return;
     }
-    let mut volumes = backup_only::records(store, is_covered, context, changes);
+    let has_policy = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some())
+        || store.stacks().any(|stack| stack.spec.volumes.iter().any(|one| one.backup.is_some()));
+    // Only a policy justifies a scan of all services. Manual backups need just the options below.
+    let mut volumes = match has_policy || store.volumes().any(|one| one.storage.backup_only) {
+        true => backup_only::records(store, is_covered, context, changes),
+        false => Vec::new(),
+    };
     let done: BTreeSet<_> = volumes.iter().map(|volume| volume.id).collect();
     for old in store.volumes().filter(|one| !one.storage.backup_only && !done.contains(&one.id)) {
         let declared = declaring_mount(store, old).and_then(|mount| mount.volume.as_ref());

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use shoal_proto::v1::{BackupPolicy, CopyOriginal, VolumeOperationKind, VolumeState};
 
-use super::backup::begin::can_capture;
 use super::backup::policy;
 use super::{OperationError, new, start_group};
 use crate::clock_random::Context;
 use crate::store::{Changes, Store, Volume};
+use crate::upgrade::has_cluster_backups;
 use crate::volume::placement::newer_copy;
 
 /// Starts filling the new volume of each pair with the data of its original, as of one instant. The
@@ -25,7 +25,7 @@ pub fn start_copy(
 ) -> Result<String, OperationError> {
     let (first, _) = pairs.first().ok_or(OperationError::Unknown)?;
     let node = first.node.ok_or_else(|| OperationError::NoData(first.name.clone()))?;
-    if !can_capture(store, first) {
+    if !has_cluster_backups(store, first.node) {
         return Err(OperationError::CannotCapture(first.node_name.clone()));
     }
     let mut operation = new(VolumeOperationKind::Copy, node, context);

@@ -10,7 +10,7 @@ use shoal_proto::v1::{
     BackupJob, BackupPolicy, RestoreVolumeRequest, VolumeOperation, VolumeOperationKind,
     VolumePhase,
 };
-use shoal_proto::{Feature, NodeId, VolumeId};
+use shoal_proto::{NodeId, VolumeId};
 
 pub(crate) use placement::reachable_node;
 
@@ -19,7 +19,7 @@ use super::request::volume_to_fill;
 use super::{OperationError, new, node_name, start_group};
 use crate::clock_random::Context;
 use crate::store::{Changes, Store, Volume};
-use crate::upgrade::cluster_protocol;
+use crate::upgrade::has_cluster_backups;
 
 /// A volume and the snapshot that it is to receive.
 #[derive(Debug, Clone)]
@@ -120,7 +120,7 @@ pub fn start_restore(
     };
     let mut operation = new(VolumeOperationKind::Restore, node, context);
     let id = operation.id.clone();
-    if is_upgraded(store, node) || volume.is_path() {
+    if has_cluster_backups(store, Some(node)) || volume.is_path() {
         begin(store, (operation, node), vec![Fill { volume, job, node: None }], context, changes)?;
     } else {
         operation.backup = Some(job);
@@ -137,7 +137,7 @@ fn begin(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), OperationError> {
-    if !is_upgraded(store, target) {
+    if !has_cluster_backups(store, Some(target)) {
         return Err(OperationError::OutdatedTarget(node_name(store, &operation.target_node_id)));
     }
     let mut volumes = Vec::new();
@@ -153,10 +153,4 @@ fn begin(
     // The first volume's node becomes the source, which confirms that the users have stopped.
     volumes.sort_by_key(|volume| reachable_node(store, volume).is_none());
     start_group(store, &volumes, &operation, context, changes)
-}
-
-/// Returns whether the managers and `node` can restore several volumes and load dumps.
-fn is_upgraded(store: &Store, node: NodeId) -> bool {
-    let own = store.node(node).map_or(0, |node| node.description.protocol);
-    Feature::ClusterBackups.is_in(own.min(cluster_protocol(store)))
 }

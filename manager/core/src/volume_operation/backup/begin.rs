@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::Feature;
 use shoal_proto::VolumeId;
 use shoal_proto::v1::{
     BackupJob, BackupPolicy, VolumeOperation, VolumeOperationKind as Kind, VolumePhase, VolumeState,
@@ -13,7 +12,7 @@ use shoal_proto::v1::{
 use super::{history, policy};
 use crate::clock_random::Context;
 use crate::store::{Change, Changes, Object, Store, Volume};
-use crate::upgrade::cluster_protocol;
+use crate::upgrade::has_cluster_backups;
 use crate::volume::placement::newer_copy;
 use crate::volume_operation::{OperationError, new, start_group};
 
@@ -38,7 +37,7 @@ pub(crate) fn begin(
     let mut operation =
         new(if policy.stop { Kind::OfflineBackup } else { Kind::Backup }, node, context);
     let mut volumes = Vec::new();
-    if can_capture(store, &volume) {
+    if has_cluster_backups(store, volume.node) {
         for (volume, mut policy) in group(store, volume, policy, !run_id.is_empty(), changes) {
             let mut job = BackupJob { run_id: run_id.to_owned(), ..BackupJob::default() };
             policy.pause = pauses(&policy);
@@ -71,13 +70,6 @@ fn job_for_old_node(mut policy: BackupPolicy, node: &str) -> BackupJob {
         policy.keep.clear();
     }
     BackupJob { policy: Some(policy), ..job }
-}
-
-/// Returns whether neither the managers nor the volume's node are too old to make local copies.
-pub(in crate::volume_operation) fn can_capture(store: &Store, volume: &Volume) -> bool {
-    let node = volume.node.and_then(|node| store.node(node));
-    Feature::ClusterBackups.is_in(cluster_protocol(store))
-        && node.is_none_or(|node| Feature::ClusterBackups.is_in(node.description.protocol))
 }
 
 fn pauses(policy: &BackupPolicy) -> bool {

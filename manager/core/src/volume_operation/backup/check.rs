@@ -15,7 +15,7 @@ use crate::clock_random::Context;
 use crate::lookup;
 use crate::store::{Changes, Cluster, Node, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
-use crate::upgrade::cluster_protocol;
+use crate::upgrade::has_cluster_backups;
 use crate::volume_operation::OperationError;
 
 /// Time between checks, unless the policy has a schedule for them.
@@ -67,7 +67,8 @@ pub enum Outcome {
 #[must_use]
 pub fn repositories(store: &Store) -> Vec<Repository> {
     let is_scheduled = |policy: &BackupPolicy| {
-        is_supported(store) && !(policy.schedule.is_empty() && policy.check_schedule.is_empty())
+        has_cluster_backups(store, None)
+            && !(policy.schedule.is_empty() && policy.check_schedule.is_empty())
     };
     let new = |name: String, policy: Option<BackupPolicy>| Repository {
         status: status(store, &name),
@@ -86,10 +87,6 @@ pub fn repositories(store: &Store) -> Vec<Repository> {
         }
     }
     all
-}
-
-fn is_supported(store: &Store) -> bool {
-    Feature::ClusterBackups.is_in(cluster_protocol(store))
 }
 
 /// Returns whether the node that writes to a repository is able to check it at present.
@@ -164,7 +161,7 @@ pub fn record(
     context: &Context<'_>,
     changes: &mut Changes,
 ) {
-    if !is_supported(store) {
+    if !has_cluster_backups(store, None) {
         return;
     }
     let mut status = BackupCheck { scheduled_at: Some(context.stamp()), ..status(store, name) };

@@ -1,6 +1,5 @@
 //! Tracks whose data a volume's snapshots hold, and records the results of its backups.
 
-use shoal_proto::Feature;
 use shoal_proto::v1::{
     BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
 };
@@ -8,7 +7,7 @@ use shoal_proto::v1::{
 use super::{policy, record_attempt};
 use crate::clock_random::Context;
 use crate::store::{Node, Store, Volume};
-use crate::upgrade::cluster_protocol;
+use crate::upgrade::has_cluster_backups;
 
 /// Number of repositories of manual backups that a volume's record remembers.
 const MAX_MANUAL_REPOSITORIES: usize = 3;
@@ -42,7 +41,7 @@ pub(crate) fn commit_copy(
         _ => (String::new(), kind == Kind::Restore),
     };
     volume.relocate(target, volume.next_copy_id(target, context), VolumeState::Ready);
-    if Feature::ClusterBackups.is_in(cluster_protocol(store)) {
+    if has_cluster_backups(store, None) {
         (volume.backup.history, volume.backup.restored) = history;
     }
 }

@@ -106,7 +106,7 @@ pub fn for_restore(
     let mut policy = match own.filter(|(_, own)| !own.disabled) {
         Some((_, own)) => own.clone(),
         None => BackupPolicy {
-            pause: validate::require_upgrade(store).is_ok(),
+            pause: crate::upgrade::has_cluster_backups(store, None),
             ..BackupPolicy::default()
         },
     };

@@ -6,8 +6,9 @@ use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 
 use super::super::{OperationError, group, request};
-use super::{Fill, is_upgraded};
+use super::Fill;
 use crate::store::{Store, Volume};
+use crate::upgrade::has_cluster_backups;
 
 /// Returns the node for each of `fills`. Volumes that one task uses end up on the same node.
 pub(super) fn targets(store: &Store, fills: &[Fill]) -> Result<Vec<NodeId>, OperationError> {
@@ -61,7 +62,7 @@ fn choose(store: &Store, volumes: &[Arc<Volume>]) -> Result<NodeId, OperationErr
     let mut refusal = None;
     for node in request::candidates(store, &volumes[0]) {
         match group::check_target(store, volumes, node) {
-            Ok(()) if is_upgraded(store, node.id) => return Ok(node.id),
+            Ok(()) if has_cluster_backups(store, Some(node.id)) => return Ok(node.id),
             Ok(()) => refusal = Some(OperationError::OutdatedTarget(node.spec.name.clone())),
             Err(error) => refusal = refusal.or(Some(error)),
         }

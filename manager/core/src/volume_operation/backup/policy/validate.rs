@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-use shoal_proto::Feature;
 use shoal_proto::api::time::std_duration;
 use shoal_proto::v1::{BackupPolicy, BackupRepository, PayloadKind, StackSpec, StackVolume};
 use shoal_proto::volume::recovery_key::RecoveryKeyError;
@@ -10,7 +9,7 @@ use shoal_proto::volume::recovery_key::RecoveryKeyError;
 use super::{all, schedule, secret_names};
 use crate::cron_schedule::ScheduleError;
 use crate::store::Store;
-use crate::upgrade::cluster_protocol;
+use crate::upgrade::has_cluster_backups;
 
 /// Maximum length of a repository's location, in bytes.
 const MAX_LOCATION_LEN: usize = 1024;
@@ -107,7 +106,7 @@ fn check_declared(
 }
 
 pub(super) fn require_upgrade(store: &Store) -> Result<(), PolicyError> {
-    let is_upgraded = Feature::ClusterBackups.is_in(cluster_protocol(store));
+    let is_upgraded = has_cluster_backups(store, None);
     is_upgraded.then_some(()).ok_or(PolicyError::OutdatedManagers)
 }
 
