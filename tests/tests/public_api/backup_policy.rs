@@ -28,7 +28,7 @@ fn one_policy_covers_a_remote_project_directory_and_keeps_its_key() {
     };
     let repository = agent.dir().join("backups").display().to_string();
     fs::create_dir(agent.dir().join("up")).unwrap();
-    agent.file("up/photo", "pixels");
+    let _ = agent.file("up/photo", "pixels");
     ci.must(&deploy(""));
     let status = || ctl(agent, 0, "status").stdout;
     assert!(status().contains("not covered: volume t_project-up"), "{}", status());
