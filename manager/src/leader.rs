@@ -166,6 +166,10 @@ impl Environment for ManagerEnvironment {
         self.dispatcher.heartbeats()
     }
 
+    async fn probe_backups(&self, store: &Store) -> Result<(), RunError> {
+        crate::state_backups::probe(&self.credentials, store).await
+    }
+
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError> {
         crate::state_backups::save(&self.credentials, store, run).await
     }

@@ -100,6 +100,8 @@ pub trait Environment: Send + Sync {
     fn liveness(&self) -> &Mutex<Liveness>;
     /// Checks the backup repository with this name.
     async fn check_backups(&self, name: &str) -> check::Outcome;
+    /// Checks that the location of the cluster's backup policy responds, if there is one.
+    async fn probe_backups(&self, store: &Store) -> Result<(), RunError>;
     /// Writes `store` and the images of `run` to the backup repository.
     async fn save_state(&self, store: &Store, run: &BackupRun) -> Result<SavedState, RunError>;
     /// Sends `batch` to a notifier as one message.

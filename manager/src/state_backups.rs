@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use shoal_core::store::{Node, Store};
+use shoal_core::volume_operation::backup::policy;
 use shoal_core::volume_operation::backup::run::{RunError, contents};
 use shoal_proto::NodeId;
 use shoal_proto::spec::image_name::{without_digest, without_tag};
@@ -68,6 +69,20 @@ pub(crate) async fn read(
     let opened = shoal_spawn::blocking(move || Backup::open(&file, Some(&key))).await;
     let opened = opened.map_err(|error| Status::internal(error.to_string()))?;
     Ok(opened.map_err(|error| Status::failed_precondition(error.to_string()))?.store)
+}
+
+/// Fails if this manager's node reports that it cannot open the policy's repository.
+pub(crate) async fn probe(credentials: &Credentials, store: &Store) -> Result<(), RunError> {
+    let request = policy::cluster_policy(store).and_then(|_| contents::repository(store));
+    let (Some(request), Ok(mut client)) = (request, client(credentials, store)) else {
+        return Ok(());
+    };
+    match client.read_backups(request).await {
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            Err(RunError::Save(status.message().to_owned()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Writes the snapshot that ends `run`, with `store` and the images.

@@ -16,11 +16,15 @@ const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// Pause between steps, per volume of the runs. Each step rewrites a whole run, so a large run
 /// advances in batches.
 const PAUSE_PER_VOLUME: Duration = Duration::from_millis(1);
+/// Interval between checks during a run of whether the repository still responds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(super) struct BackupRunLoop {
     env: Arc<dyn Environment>,
     /// Saves the state for one run at a time, because expiring a backup locks the repository.
     saves: Jobs<(String, Result<SavedState, RunError>)>,
+    /// Checks of the repository. Only the latest result is kept.
+    probes: Jobs<Result<(), RunError>>,
     has_runs: bool,
     /// Uptime before which no step starts.
     paused_until: Duration,
@@ -31,9 +35,25 @@ impl BackupRunLoop {
         Self {
             env: Arc::clone(env),
             saves: Jobs::new(),
+            probes: Jobs::new(),
             has_runs: false,
             paused_until: Duration::ZERO,
         }
+    }
+
+    /// Keeps checking the repository while there are runs. Returns the error of the last check.
+    fn probe(&mut self, store: &Store, uptime: Duration) -> Option<&RunError> {
+        if !self.has_runs {
+            self.probes = Jobs::new();
+        } else if !self.probes.is_running() {
+            self.probes.finished = Vec::from_iter(self.probes.finished.pop());
+            let (env, store) = (Arc::clone(&self.env), store.clone());
+            self.probes.start(async move {
+                env.sleep_until(uptime + PROBE_INTERVAL).await;
+                env.probe_backups(&store).await
+            });
+        }
+        self.probes.finished.last()?.as_ref().err()
     }
 }
 
@@ -52,12 +72,21 @@ impl Loop for BackupRunLoop {
             run::finish(store, id, saved, &now.context, &mut changes);
             return Step::new(changes, None);
         }
+        self.has_runs = run::running(store).is_some();
+        if let Some(error) = self.probe(store, now.uptime) {
+            run::abandon_location(store, error, &now.context, &mut changes);
+            if !changes.is_empty() {
+                return Step::new(changes, None);
+            }
+        }
+        if !self.has_runs {
+            self.saves = Jobs::new();
+        }
         let ready = run::unfinished(store).find(|one| one.run.phase() == BackupRunPhase::State);
         if let Some(record) = ready.filter(|_| !self.saves.is_running()) {
             let (env, store, run) = (Arc::clone(&self.env), store.clone(), record.run.clone());
             self.saves.start(async move { (run.id.clone(), env.save_state(&store, &run).await) });
         }
-        self.has_runs = run::running(store).is_some();
         let wake_at = run::reconcile(store, &mut now.context, &mut changes);
         Step::new(changes, wake_at.map(|at| now.uptime_at(at, MAX_SLEEP)))
     }
@@ -70,6 +99,7 @@ impl Loop for BackupRunLoop {
     }
 
     fn poll_jobs(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
-        self.saves.poll(context)
+        let is_ready = self.saves.poll(context).is_ready() | self.probes.poll(context).is_ready();
+        if is_ready { Poll::Ready(()) } else { Poll::Pending }
     }
 }

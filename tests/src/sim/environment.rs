@@ -176,6 +176,10 @@ impl Environment for SimEnvironment {
         }
     }
 
+    async fn probe_backups(&self, _: &Store) -> Result<(), RunError> {
+        Ok(())
+    }
+
     async fn save_state(&self, _: &Store, _: &BackupRun) -> Result<SavedState, RunError> {
         let saved = self.call_server().await.then(SavedState::default);
         saved.ok_or_else(|| RunError::Save("the repository is down".to_owned()))

@@ -82,7 +82,7 @@ fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     if skip() {
         return;
     }
-    let cluster = TestCluster::with_api(1, 0);
+    let cluster = TestCluster::with_api(1, 1);
     let agent = &cluster.managers[0];
     set_policy(agent, "--keep last=1");
     deploy(agent, "image: busybox");
@@ -92,6 +92,9 @@ fn a_deployer_backs_up_its_stack_and_a_failed_backup_expires_nothing() {
     for (token, line, code) in [
         (&own, "stack backup app", 0),
         (&own, "backup ls app", 0),
+        (&own, "volume snapshots app_data --node m1", 0),
+        (&own, "volume snapshots app_data --node w1", 1),
+        (&own, "stack restore app --dry-run --node w1", 1),
         (&own, "backup run", 1),
         (&own, "backup ls", 1),
         (&other, "stack backup app", 1),

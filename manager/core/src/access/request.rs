@@ -71,7 +71,11 @@ impl Policy<'_> {
                 lookup::stack(self.store, &name).map_or(name, |stack| stack.spec.name.clone())
             }
             "SetStackRunState" => lookup::stack(self.store, &target(message)?)?.spec.name.clone(),
-            "RestoreStack" | "GetStackRestore" => target(message)?,
+            "RestoreStack" => {
+                self.check_backup_node(&v1::RestoreStackRequest::decode(message)?.node)?;
+                target(message)?
+            }
+            "GetStackRestore" => target(message)?,
             "StartBackupRun" | "ListBackups" | "GetBackupRun" => {
                 let name = target(message)?;
                 let stack = match method {

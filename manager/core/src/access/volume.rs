@@ -116,10 +116,25 @@ impl Policy<'_> {
         self.require_grant(GrantKind::Backup, current.map_or("*", |one| &one.location), subject)
     }
 
+    /// Checks that the user may have the credentials of the cluster's policy sent to `node`, if any.
+    pub(super) fn check_backup_node(&self, node: &str) -> Result<(), Denied> {
+        let is_worker = || lookup::node(self.store, node).is_ok_and(|one| one.raft_id.is_none());
+        match !node.is_empty() && policy::config(self.store).is_some() && is_worker() {
+            true => self.require_cluster_backups(&format!("reading backups on worker {node}")),
+            false => Ok(()),
+        }
+    }
+
     /// Checks that the user may read the backups that `source` selects.
     pub(super) fn check_backup_source(&self, source: &BackupSource) -> Result<(), Denied> {
         if let Ok(volume) = lookup::volume(self.store, &source.volume) {
             self.check_volume(&volume.name)?;
+            let own = policy::declared_for(self.store, volume)
+                .and_then(|(_, own)| own.repository.as_ref());
+            if source.repository.as_ref().or(own).is_none() {
+                self.check_backup_node(&source.node)?;
+                self.check_backup_node(&source.default_node)?;
+            }
         } else {
             let name = source.volume.split('@').next().unwrap_or_default();
             self.check_volume(name)?;

@@ -223,6 +223,25 @@ fn advance(
     run
 }
 
+/// Handles that the leader cannot open the policy's location. In each run in which a node has failed
+/// too, fails the remaining parts for that location, instead of waiting for each one's timeout.
+pub fn abandon_location(
+    store: &Store,
+    error: &RunError,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    for record in unfinished(store) {
+        let mut run = record.run.clone();
+        if changes.is_empty() && volumes::abandon_location(store, &mut run) {
+            if !run.volumes.iter().any(v1::BackupRunVolume::is_pending) {
+                end(&mut run, Some(error), context);
+            }
+            update(store, record, run, context, changes);
+        }
+    }
+}
+
 /// Ends a run with the result of saving the state and the images.
 pub fn finish(
     store: &Store,

@@ -220,3 +220,18 @@ fn a_run_waits_for_a_deploy_and_warns_if_it_does_not_complete() {
     assert!(back_up_volumes(&mut cluster).warnings[0].contains("partly migrated"));
     assert!(complete(&mut cluster).warnings[0].contains("partly migrated"));
 }
+
+#[test]
+fn an_unavailable_location_ends_the_run_once_a_node_has_failed_too() {
+    let (mut cluster, error) = (cluster(None), RunError::Save("no response".into()));
+    request(&mut cluster, "");
+    let id = settle(&mut cluster)[0].operation.clone().unwrap().id;
+    cluster.commit(|store, context, changes| abandon_location(store, &error, context, changes));
+    assert!(running(&cluster.store).is_some());
+    cluster
+        .commit(|store, context, changes| volume_operation::cancel(store, &id, context, changes))
+        .unwrap();
+    settle(&mut cluster);
+    cluster.commit(|store, context, changes| abandon_location(store, &error, context, changes));
+    assert!(status(&cluster.store).error.ends_with("no response; cannot back up a, b, c, d"));
+}

@@ -117,6 +117,23 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
     }
 }
 
+/// If an operation for the policy's location has failed, fails the other volumes that go there.
+/// Returns whether there is such an operation.
+pub(super) fn abandon_location(store: &Store, run: &mut BackupRun) -> bool {
+    let is_affected = |entry: &BackupRunVolume| {
+        let own = record(store, entry).and_then(|volume| policy::declared_for(store, volume));
+        own.is_none_or(|(_, own)| own.repository.is_none())
+    };
+    let mut started = run.volumes.iter().filter(|one| !one.operation_id.is_empty());
+    if !started.any(|one| !one.error.is_empty() && is_affected(one)) {
+        return false;
+    }
+    for entry in run.volumes.iter_mut().filter(|one| one.is_pending() && is_affected(one)) {
+        "the repository is unavailable".clone_into(&mut entry.error);
+    }
+    true
+}
+
 /// Starts at most one backup on each node, so that no volume is changed twice.
 pub(super) fn start_next(
     store: &Store,
