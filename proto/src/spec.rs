@@ -6,6 +6,7 @@ mod accessors;
 pub mod colocation;
 pub mod command;
 pub mod docker_socket;
+mod host_access;
 pub mod host_path;
 pub mod image_name;
 pub mod label;

@@ -58,6 +58,19 @@ impl RestoreApi {
     /// Checks that replacing this node's cluster loses nothing.
     async fn check_empty(&self) -> Result<(), Status> {
         let contents = match self.role.current().await {
+            // Another instance would take the drill's volumes for newer data.
+            Role::Manager(manager)
+                if manager
+                    .store()
+                    .recovery()
+                    .is_some_and(|one| one.mode() == RecoveryMode::Drill) =>
+            {
+                return Err(failed(
+                    "this host has the data of a drill; run \"ctl cluster resume\", or erase the \
+                     drill first: stop the agent, run \"agent --end-containers\", and delete its \
+                     whole data directory",
+                ));
+            }
             Role::Manager(manager) if manager.raft().is_leader() => {
                 recovery::contents(&manager.store(), self.node.id)
             }
@@ -115,6 +128,13 @@ impl RestoreApi {
         for one in &candidates[..=sources.state] {
             repository.restore_images(&one.snapshot_id, &[]).await.map_err(failed)?;
         }
+        warnings.extend(
+            backup
+                .store
+                .backup_run(&chosen.id)
+                .into_iter()
+                .flat_map(|one| one.run.warnings.clone()),
+        );
         if backup.store.cluster().is_some_and(|cluster| !cluster.state.unlock_key.is_empty()) {
             warnings.push(
                 "autolock is enabled; save the output of \"ctl cluster unlock-key\" before the agent \

@@ -112,16 +112,13 @@ fn save(store: &Store, recovery: ClusterRecovery, context: &Context<'_>, changes
 }
 
 /// Returns what a restore on `node` would discard with the cluster, or `None` if that is nothing
-/// but an empty cluster or an isolated copy.
+/// but an empty cluster or a restored copy that has never run.
 #[must_use]
 pub fn contents(store: &Store, node: NodeId) -> Option<&'static str> {
     if store.nodes().any(|other| other.id != node && !store.is_isolated_from(other.id)) {
         return Some("other nodes");
     }
-    if store
-        .recovery()
-        .is_some_and(|one| matches!(one.mode(), RecoveryMode::Held | RecoveryMode::Drill))
-    {
+    if store.recovery().is_some_and(|one| one.mode() == RecoveryMode::Held) {
         return None;
     }
     let has_key = store.cluster().is_some_and(|cluster| cluster.state.backup.is_some());
@@ -132,6 +129,19 @@ pub fn contents(store: &Store, node: NodeId) -> Option<&'static str> {
     ]
     .into_iter()
     .find_map(|(exists, what)| exists.then_some(what))
+}
+
+/// Names the services that lose settings in a drill.
+#[must_use]
+pub fn drill_notes(store: &Store) -> Vec<String> {
+    let services = store.services().filter(|_| store.is_isolated() && !store.holds_tasks());
+    let note = |service: &Service| {
+        let removed = service.spec.task().container().clone().remove_host_access().join(", ");
+        (!removed.is_empty()).then(|| {
+            format!("the drill ignores these settings of {}: {removed}", service.spec.name)
+        })
+    };
+    services.filter_map(|service| note(service)).collect()
 }
 
 #[cfg(test)]

@@ -215,7 +215,11 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
         managers: Some(count(store.nodes().filter_map(is_reachable))),
         services: Some(count(started.map(is_healthy))),
         stopped_services: store.services().map(|service| u32::from(service.is_stopped())).sum(),
-        notes: shoal_core::orchestrator::single_node_notes(store),
+        notes: [
+            shoal_core::recovery::drill_notes(store),
+            shoal_core::orchestrator::single_node_notes(store),
+        ]
+        .concat(),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),
         alerts: alerts.into_iter().map(v1::Alert::from).collect(),
     }

@@ -20,7 +20,7 @@ services:
     ports: ['8080:80']
     volumes: ['./up:/up', './conf:/conf:ro']
     depends_on: [db]
-  probe: {<<: *base, network_mode: host}
+  probe: {<<: *base, network_mode: host, privileged: true, volumes: ['/tmp:/host']}
 volumes: {data: {}, cache: {x-shoal-backup: false}}
 ";
 
@@ -67,7 +67,9 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     assert_ne!(spare.ctl(&["exec", "app_db", "true"]).code, 0);
     assert_eq!(ctl(&spare, 0, "ps -q").stdout, "");
 
-    ctl(&spare, 0, "cluster drill");
+    assert!(ctl(&spare, 0, "cluster drill").stderr.contains("app_probe: privileged, network_mode"));
+    assert_eq!(shell(&spare, "app_probe", "touch /host || echo denied"), "denied\n");
+    assert_fails(&spare, &format!("cluster restore {dir}/backups"), "data of a drill");
     assert_eq!(in_volume(&spare, "cat f; echo drill >f; wget -qO- web/f"), "newest\nupload\n");
     assert_eq!(shell(&spare, "app_web", "cat /conf; echo drill >/up/f"), "setting");
     let published = format!("http://{}:8080/f", spare.host.address());

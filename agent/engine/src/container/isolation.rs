@@ -2,6 +2,7 @@
 //! may use (decision 0096). The firewall confines their other traffic.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use shoal_proto::spec::volume;
@@ -10,8 +11,6 @@ use shoal_proto::volume::{SINGLE_FILE, drill};
 
 use super::StartError;
 use crate::node::Node;
-
-const HOST_NETWORK: &str = "host";
 
 /// Returns whether the managers ask for isolation. Every peer carries the cluster's setting.
 pub(crate) fn is_requested(peers: &BTreeMap<String, Peer>) -> bool {
@@ -28,9 +27,7 @@ pub(crate) fn apply(node: &Node, spec: &mut ContainerSpec) {
     if !is_active(node) {
         return;
     }
-    if spec.network_mode == HOST_NETWORK {
-        "none".clone_into(&mut spec.network_mode);
-    }
+    spec.remove_host_access();
     for mount in &mut spec.mounts {
         if let Some(replacement) = replacement(node, mount) {
             *mount = replacement;
@@ -44,21 +41,19 @@ pub(super) fn check(node: &Node, spec: &ContainerSpec) -> Result<(), StartError>
     if !is_active(node) {
         return Ok(());
     }
-    let what = match spec.mounts.iter().find(|mount| may_be_shared(node, mount)) {
-        Some(mount) => &mount.source,
-        None if spec.network_mode == HOST_NETWORK => "the host's network",
-        None => return Ok(()),
-    };
+    let mount = spec.mounts.iter().find(|mount| may_be_shared(node, mount));
+    let setting = spec.clone().remove_host_access().pop();
+    let Some(what) = mount.map(|mount| mount.source.as_str()).or(setting) else { return Ok(()) };
     Err(StartError::Setup(format!(
-        "cannot use {what}: a restored cluster allows no host network, shared storage or writable \
-         host path until \"ctl cluster resume\""
+        "cannot use {what}: a restored cluster gives containers no access to the host or to shared \
+         storage until \"ctl cluster resume\""
     )))
 }
 
 /// Returns whether a mount could change, or connect to, storage of the original cluster.
 fn may_be_shared(node: &Node, mount: &Mount) -> bool {
     match mount.r#type() {
-        MountType::Bind => !mount.read_only && is_data_path(mount),
+        MountType::Bind => !mount.read_only && mount.docker_socket_role().is_none(),
         MountType::Volume => {
             let declared = mount.volume.as_ref().and_then(|own| volume::source(&own.options).ok());
             let existing = node.volumes.source(&mount.source).ok();
@@ -84,11 +79,22 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
         create_host_path: !subpath.is_empty(),
         ..Mount::default()
     };
-    if mount.r#type() != MountType::Bind || !is_data_path(mount) {
+    if mount.r#type() != MountType::Bind || mount.docker_socket_role().is_some() {
         return may_be_shared(node, mount)
             .then(|| local(drill::substitute(&mount.source), &mount.subpath));
     }
     let path: PathBuf = Path::new(&mount.source).components().collect();
+    let read_only = Mount { read_only: true, recursive: String::new(), ..mount.clone() };
+    // A read-only mount does not protect sockets and devices.
+    let has_sockets =
+        ["/run", "/var/run"].iter().any(|dir| path.starts_with(dir)) && !path.is_file();
+    let kind = path.metadata().map(|found| found.file_type());
+    if kind.is_ok_and(|kind| kind.is_socket() || kind.is_fifo() || kind.is_block_device()) {
+        return Some(Mount { source: "/dev/null".to_owned(), ..read_only });
+    }
+    if !is_data_path(mount) && !has_sockets {
+        return Some(read_only);
+    }
     // The leader has restored the backup of the path, or of a directory above it.
     for root in path.ancestors() {
         let name = drill::substitute(root.to_str()?);
@@ -100,8 +106,8 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
             return Some(local(name, path.strip_prefix(root).ok()?.to_str()?));
         }
     }
-    match path.exists() && (mount.read_only || !path.is_dir()) {
-        true => Some(Mount { read_only: true, ..mount.clone() }),
+    match path.exists() && !has_sockets && (mount.read_only || !path.is_dir()) {
+        true => Some(read_only),
         false => Some(local(drill::substitute(path.to_str()?), "")),
     }
 }

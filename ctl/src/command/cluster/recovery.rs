@@ -18,6 +18,7 @@ use crate::client::Client;
 use crate::ui::{output, time};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for services that neither start nor raise an alert.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -66,6 +67,17 @@ pub(super) async fn drill(client: &Client, options: &Options) -> anyhow::Result<
 pub(super) async fn status(client: &Client) -> Result<GetClusterStatusResponse, Status> {
     let mut alerts = AlertsClient::new(client.transport());
     Ok(alerts.get_cluster_status(GetClusterStatusRequest {}).await?.into_inner())
+}
+
+/// Returns the status, and waits for an agent that restarts.
+async fn poll(client: &Client) -> Result<GetClusterStatusResponse, Status> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    loop {
+        match status(client).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
 }
 
 /// Describes the state of a restored cluster and the next step.
@@ -132,7 +144,7 @@ async fn start(
 async fn wait_for_volumes(client: &Client) -> anyhow::Result<ClusterRecovery> {
     let mut shown = BTreeMap::new();
     loop {
-        let recovery = status(client).await?.recovery.unwrap_or_default();
+        let recovery = poll(client).await?.recovery.unwrap_or_default();
         for volume in &recovery.volumes {
             if shown.insert(volume.id.clone(), volume.state) != Some(volume.state) {
                 progress(volume).into_iter().try_for_each(output::line)?;
@@ -162,10 +174,11 @@ fn progress(volume: &RecoveredVolume) -> Option<String> {
 }
 
 async fn wait_for_services(client: &Client) -> anyhow::Result<()> {
+    output::warnings(&poll(client).await?.notes);
     output::line("Starting the services")?;
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        let status = status(client).await?;
+        let status = poll(client).await?;
         let services = status.services.unwrap_or_default();
         if services.healthy == services.total {
             return Ok(());

@@ -54,13 +54,16 @@ pub(super) fn finish(
     save(store, recovery, context, changes);
 }
 
-/// Stops and then deletes the tasks on this instance's nodes, so that no later task inherits their
-/// containers. Returns whether none is left.
+/// Stops and then deletes this instance's tasks, so that no later task inherits their containers or
+/// restart delays. Returns whether none is left.
 fn discard_tasks(store: &Store, context: &Context<'_>, changes: &mut Changes) -> bool {
-    let own = store.nodes().filter(|node| !store.is_isolated_from(node.id));
-    let tasks: Vec<_> = own.flat_map(|node| store.node_tasks(node.id)).take(MAX_TASKS).collect();
+    let own = store.tasks().filter(|task| match task.node {
+        Some(node) => !store.is_isolated_from(node),
+        None => !task.state().is_terminal(),
+    });
+    let tasks: Vec<_> = own.take(MAX_TASKS).collect();
     for &task in &tasks {
-        if task.state().is_terminal() || store.is_lost(task) {
+        if task.state().is_terminal() || task.node.is_none() || store.is_lost(task) {
             changes.delete(&Object::Task(Arc::clone(task)));
         } else if task.desired < TaskState::Shutdown {
             let stop_reason = "the volumes are restored from their backups".to_owned();

@@ -216,7 +216,7 @@ pub(super) fn restore(
         running < MAX_RESTORES
             && with_state(State::Restoring).all(|(_, other)| other.name != entry.name)
     });
-    let (index, entry) = match (ended, next) {
+    let (index, mut entry) = match (ended, next) {
         (Some((index, result)), _) => {
             let mut entry = recovery.volumes[index].clone();
             match result {
@@ -232,6 +232,10 @@ pub(super) fn restore(
         }
         (None, None) => return running == 0,
     };
+    let is_unused = record(store, &entry).is_none_or(|volume| volume.services().next().is_none());
+    if entry.state() == State::Failed && is_unused {
+        entry.set_state(State::Unspecified);
+    }
     recovery.volumes[index] = entry;
     false
 }

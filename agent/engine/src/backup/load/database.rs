@@ -169,6 +169,8 @@ impl Drop for Database {
 
 /// Returns the spec without what it shares with the host, other containers or the network.
 fn isolated(spec: &ContainerSpec) -> ContainerSpec {
+    let mut spec = spec.clone();
+    spec.remove_host_access();
     ContainerSpec {
         network_mode: "none".to_owned(),
         pid_mode: String::new(),
@@ -176,10 +178,8 @@ fn isolated(spec: &ContainerSpec) -> ContainerSpec {
         uts_mode: String::new(),
         extra_hosts: Vec::new(),
         links: Vec::new(),
-        privileged: false,
-        devices: Vec::new(),
         log: Some(LogDriver { name: "none".to_owned(), ..LogDriver::default() }),
         read_only: false,
-        ..spec.clone()
+        ..spec
     }
 }

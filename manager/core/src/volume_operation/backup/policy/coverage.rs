@@ -65,7 +65,11 @@ pub fn coverage(store: &Store) -> BackupCoverage {
         gaps.by_ref().take(MAX_GAPS).map(|(subject, reason)| BackupGap { subject, reason });
     BackupCoverage {
         policy: cluster_policy(store).cloned(),
-        backed_up_at: run::status(store).succeeded_at,
+        backed_up_at: run::status(store).succeeded_at.or_else(|| {
+            // A restored cluster has the backup that it came from, until its policy changes.
+            let changed = config(store)?.updated_at.unwrap_or_default();
+            store.recovery()?.backup_at.filter(|at| at.seconds >= changed.seconds)
+        }),
         covered,
         gaps: listed.collect(),
         omitted_gaps: u32::try_from(gaps.count()).unwrap_or(u32::MAX),
