@@ -56,7 +56,9 @@ fn project_returns_without_its_source_tree() {
     expect(m1, "t_web", "/d/f /d/db/f /f /c/f", &"saved".repeat(4));
     assert_eq!(on_host(m1, describe), saved);
 
-    on_host(m1, "mkdir /srv/secret");
+    on_host(m1, "mkdir /srv/secret; ln -s /srv/secret /srv/t/conf/link");
+    // No container has written to this directory, but its files came from a snapshot.
+    assert_mentions(&ctl(m1, "run --rm -v /srv/t/conf/link:/l:ro busybox true"), &["symlink"]);
     m1.must(&["exec", "t_web", "sh", "-c", "mv /d/db /d/old; ln -s /srv/secret /d/db"]);
     refused(m1, "volume backup /srv/t/data/db", &["symlink"]);
     refused(m1, "volume restore /srv/t/data/db --force", &["symlink"]);

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use shoal_files::shared_dirs::is_system_dir;
+use shoal_files::writable_dirs::WritableDirs;
 use shoal_files::symlink_safe_path::TracedPath;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task, VolumeOperationKind as Kind};
@@ -48,29 +50,15 @@ impl Job {
         container::trusted_path(self.node(), path).map_err(io::Error::other)
     }
 
-    /// Resolves a path to be replaced. The node does not know who created the symlinks in a directory
-    /// that was restored here and that no container has mounted yet.
+    /// Resolves a path to be replaced, and records it as container-writable. Containers created the
+    /// symlinks in a snapshot, even if none has run on this node.
     fn resolve_target(&self, path: &Path) -> io::Result<PathBuf> {
-        let (node, traced) = (self.node(), self.resolve(path)?);
-        for (outer, record) in node.volumes.recorded_paths() {
-            let is_restored = record.operation.is_some_and(|last| last.kind() == Kind::Restore);
-            if traced.links.is_empty() || !is_restored {
-                continue;
-            }
-            let Ok(outer) = outer.canonicalize() else { continue };
-            if let Some(link) = traced.links.iter().find(|link| link.path.starts_with(&outer))
-                && !traced.resolved.starts_with(&outer)
-                && !node
-                    .writable_dirs
-                    .with(|list| list.sources.iter().any(|one| path == Path::new(&one.0)))
-            {
-                return Err(io::Error::other(format!(
-                    "cannot follow the restored symlink {}; delete it, or mount its target instead",
-                    link.path.display()
-                )));
-            }
+        let target = self.resolve(path)?.resolved;
+        if !is_system_dir(&target) {
+            let written = WritableDirs { dirs: [target.clone()].into(), ..WritableDirs::default() };
+            self.node().writable_dirs.add(&written)?;
         }
-        Ok(traced.resolved)
+        Ok(target)
     }
 
     /// Returns the IDs of the containers on this node that may write to a volume or host path.

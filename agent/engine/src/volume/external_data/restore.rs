@@ -110,7 +110,7 @@ impl Volumes {
     }
 
     /// Returns the host paths and bind volumes that have a record here, each with its path.
-    pub(crate) fn recorded_paths(&self) -> Vec<(PathBuf, ClusterVolume)> {
+    fn recorded_paths(&self) -> Vec<(PathBuf, ClusterVolume)> {
         let records = self.records.borrow().clone().into_values();
         records.filter_map(|record| Some((self.host_path(&record.name)?, record))).collect()
     }
