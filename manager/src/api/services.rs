@@ -1,7 +1,9 @@
 //! Control API handlers for individual services.
 
+use shoal_core::clock_random::Context;
 use shoal_core::deploy::WriterOptions;
 use shoal_core::image::registry_auth;
+use shoal_core::store::{Changes, Store};
 use shoal_core::{deploy, lookup};
 use shoal_proto::v1::{
     CreateServiceRequest, CreateServiceResponse, RemoveServiceRequest, RemoveServiceResponse,
@@ -18,6 +20,20 @@ fn spec<T>(spec: Option<T>) -> Result<T, Status> {
 }
 
 impl Api {
+    /// Checks the data that a service writes to. A missing grant is reported first, because a
+    /// conflict names other stacks' services and suggests remedies that the user cannot apply.
+    fn check_writers(
+        &self,
+        store: &Store,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+    ) -> Result<Vec<String>, Status> {
+        deploy::check_writers(store, WriterOptions::default(), context, changes).or_else(|error| {
+            self.authorize_changes(store, changes)?;
+            Err(deploy_status(error))
+        })
+    }
+
     pub(super) async fn handle_create_service(
         &self,
         request: CreateServiceRequest,
@@ -36,9 +52,7 @@ impl Api {
                     context,
                     changes,
                 );
-                let warnings =
-                    deploy::check_writers(store, WriterOptions::default(), context, changes);
-                Ok((id, warnings.map_err(deploy_status)?))
+                Ok((id, self.check_writers(store, context, changes)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
@@ -68,9 +82,7 @@ impl Api {
                     context,
                     changes,
                 );
-                let warnings =
-                    deploy::check_writers(store, WriterOptions::default(), context, changes);
-                Ok((service.id, warnings.map_err(deploy_status)?))
+                Ok((service.id, self.check_writers(store, context, changes)?))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 /// The label that names the stack of an object.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The label of a clone's containers that must not reach sockets on the host.
+pub const CLONE_CONFINED_LABEL: &str = "shoal.clone.confined";
+/// A service with this label, set to its clone's name, keeps its privileges and devices.
+pub const CLONE_HOST_ACCESS_LABEL: &str = "shoal.clone.host-access";
 
 /// Returns whether `labels` match a `NAME` or `NAME=VALUE` selector.
 #[must_use]

@@ -196,6 +196,7 @@ pub(crate) fn build(
     }
     let etc_files = network_files(node, wanted)?;
     let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
+    super::host_sockets::check(spec, &requested, &sources)?;
     let built = mounts::build(node, id, &requested, &sources)?;
     sources.log_symlinks(id, spec);
     sources.record(id)?;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use shoal_files::shared_dirs::is_system_dir;
-use shoal_files::writable_dirs::WritableDirs;
 use shoal_files::symlink_safe_path::TracedPath;
+use shoal_files::writable_dirs::WritableDirs;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::{ContainerSpec, Mount, MountType, Task, VolumeOperationKind as Kind};
 

@@ -167,6 +167,8 @@ fn backup_repository_and_subnet_need_grants() {
 fn equal_volume_names_do_not_cross_stacks() {
     let mut thief = with_volume("a", "a_b_c");
     thief.volumes.clear();
+    let task = thief.services[0].spec.get_or_insert_default().task.get_or_insert_default();
+    task.container.get_or_insert_default().mounts[0].set_replicas(v1::VolumeReplicas::Shared);
     let deployed = &mut Cluster::default();
     deploy_as_admin(deployed, with_volume("a_b", "a_b_c"));
     assert_needs(deployed, &thief, "volume=a_b_c");

@@ -347,3 +347,20 @@ fn mount_added_to_a_service_must_not_write_to_another_stacks_volume() {
     let refused = update(&mut cluster, |spec| container(spec).mounts[0].source = "pgdata".into());
     assert!(matches!(refused, Err(DeployError::SharedMount { .. })));
 }
+
+#[test]
+fn clone_has_no_privileges_or_socket_directory_unless_it_opts_in() {
+    let mut spec = project("stage", &["/srv/sockets"]);
+    let origin = shoal_proto::v1::CloneOrigin { stack: "live".into(), ..Default::default() };
+    spec.clone_origin = Some(origin);
+    let own = container(declared(&mut spec, "db"));
+    (own.privileged, own.mounts[0].target) = (true, "/var/run/postgresql".into());
+    for (label, is_kept) in [("other", false), ("stage", true)] {
+        let mut spec = spec.clone();
+        declared(&mut spec, "db").labels.insert("shoal.clone.host-access".into(), label.into());
+        crate::deploy::isolate_clone(&cluster().store, &mut spec);
+        let own = container(declared(&mut spec, "db"));
+        assert_eq!(own.privileged, is_kept);
+        assert!(own.mounts[0].source.starts_with("stage_"));
+    }
+}

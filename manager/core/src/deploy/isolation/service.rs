@@ -2,6 +2,7 @@
 
 use std::mem::take;
 
+use shoal_proto::spec::label::{CLONE_CONFINED_LABEL, CLONE_HOST_ACCESS_LABEL};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{NetworkAttachmentSpec, PortSpec, ServiceSpec, StackNetwork, TaskSpec};
 
@@ -33,6 +34,7 @@ impl Isolation<'_> {
             self.addresses(&spec.name, task, &mut notes);
             self.placement(&spec.name, task, &mut notes);
         }
+        self.confine(spec, &mut notes);
         notes.into_iter().for_each(|text| self.note("service", &spec.name, text));
     }
 
@@ -46,11 +48,29 @@ impl Isolation<'_> {
         own.map(|own| *service = own).is_some()
     }
 
-    fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
-        let (store, clone) = (self.store, self.names.clone);
+    /// Returns whether a label of the service or its containers is set to the clone's name.
+    fn has_label(&self, spec: &ServiceSpec, key: &str) -> bool {
         let labels = [&spec.labels, &spec.task().container().labels];
-        let may_publish =
-            labels.iter().any(|all| all.get(PUBLISH_LABEL).is_some_and(|name| name == clone));
+        labels.iter().any(|all| all.get(key).is_some_and(|name| name == self.names.clone))
+    }
+
+    /// Drops the privileges and devices with which a container could write to the original's disks.
+    fn confine(&self, spec: &mut ServiceSpec, notes: &mut Vec<String>) {
+        let is_exempt = self.has_label(spec, CLONE_HOST_ACCESS_LABEL);
+        let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+        if is_exempt {
+            container.labels.remove(CLONE_CONFINED_LABEL);
+            return;
+        }
+        container.labels.insert(CLONE_CONFINED_LABEL.to_owned(), self.names.clone.to_owned());
+        notes.extend(take(&mut container.privileged).then(|| "is not privileged".to_owned()));
+        let devices = container.devices.drain(..).map(|device| device.host_path);
+        let devices = devices.chain(container.device_cgroup_rules.drain(..));
+        notes.extend(devices.map(|device| format!("has no device {device}")));
+    }
+
+    fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
+        let (store, may_publish) = (self.store, self.has_label(spec, PUBLISH_LABEL));
         let (mut ports, mut hosts) = (Vec::<PortSpec>::new(), Vec::<String>::new());
         if let Some(original) = store.stack_by_name(self.names.original).filter(|_| may_publish) {
             for service in store.stack_services(original.id) {

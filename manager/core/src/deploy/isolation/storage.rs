@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use shoal_proto::spec::host_path::looks_like_file;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{Mount, MountType, StackSpec, StackVolume, VolumeOptions, VolumeReplicas};
-use shoal_proto::volume::SINGLE_FILE;
+use shoal_proto::volume::{SINGLE_FILE, file_name};
 
 use super::Isolation;
 use crate::volume::{describe, mounts};
@@ -134,6 +135,18 @@ impl Isolation<'_> {
         if has_sockets(mount) {
             self.note("service", service, format!("does not mount {}", mount.source));
             return false;
+        }
+        // The clone's services exchange their sockets in a directory of their own.
+        if SOCKET_DIRS.iter().any(|dir| Path::new(&mount.target).starts_with(dir))
+            && !mount.read_only
+            && !looks_like_file(&mount.source)
+        {
+            let source = self.names.own(&file_name(&mount.source));
+            self.note("volume", &source, format!("replaces {} and starts empty", mount.source));
+            let (target, volume) = (mount.target.clone(), Some(VolumeOptions::default()));
+            let replicas = VolumeReplicas::Shared.into();
+            *mount = Mount { source, target, volume, replicas, ..Mount::default() };
+            return true;
         }
         if Path::new(&mount.source) == Path::new("/") && mount.recursive != "disabled" {
             "disabled".clone_into(&mut mount.recursive);
