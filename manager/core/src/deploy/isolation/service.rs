@@ -63,10 +63,8 @@ impl Isolation<'_> {
             return;
         }
         container.labels.insert(CLONE_CONFINED_LABEL.to_owned(), self.names.clone.to_owned());
-        notes.extend(take(&mut container.privileged).then(|| "is not privileged".to_owned()));
-        let devices = container.devices.drain(..).map(|device| device.host_path);
-        let devices = devices.chain(container.device_cgroup_rules.drain(..));
-        notes.extend(devices.map(|device| format!("has no device {device}")));
+        let removed = container.remove_host_access();
+        notes.extend(removed.iter().map(|key| format!("does not use \"{key}\"")));
     }
 
     fn unpublish(&self, spec: &mut ServiceSpec) -> Vec<String> {
