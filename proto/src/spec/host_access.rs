@@ -4,9 +4,13 @@ use std::mem::take;
 
 use crate::v1::ContainerSpec;
 
+/// Capabilities that defeat a read-only mount or reach the host's files.
+const HOST_CAPABILITIES: [&str; 5] =
+    ["ALL", "DAC_READ_SEARCH", "SYS_ADMIN", "SYS_MODULE", "SYS_RAWIO"];
+
 impl ContainerSpec {
-    /// Removes the privileged mode, devices and host namespaces, and returns their Compose keys. A
-    /// container on the host's network is left without a network.
+    /// Removes privileges, devices and host namespaces, and returns their Compose keys. A container
+    /// on the host's network is left without a network.
     pub fn remove_host_access(&mut self) -> Vec<&'static str> {
         let unshare = |mode: &mut String, new: &str| {
             let is_shared = mode == "host";
@@ -15,7 +19,12 @@ impl ContainerSpec {
             }
             is_shared
         };
+        let capabilities = self.cap_add.len();
+        self.cap_add.retain(|name| {
+            !HOST_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"))
+        });
         let removed = [
+            ("cap_add", self.cap_add.len() < capabilities),
             ("privileged", take(&mut self.privileged)),
             ("devices", !take(&mut self.devices).is_empty()),
             ("device_cgroup_rules", !take(&mut self.device_cgroup_rules).is_empty()),

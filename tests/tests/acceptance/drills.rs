@@ -20,7 +20,7 @@ services:
     ports: ['8080:80']
     volumes: ['./up:/up', './conf:/conf:ro']
     depends_on: [db]
-  probe: {<<: *base, network_mode: host, privileged: true, volumes: ['/tmp:/host']}
+  probe: {<<: *base, network_mode: host, privileged: true, cap_add: [SYS_ADMIN], volumes: ['/tmp:/host']}
 volumes: {data: {}, cache: {x-shoal-backup: false}}
 ";
 
@@ -61,13 +61,18 @@ fn drill_leaves_production_alone_and_resume_replaces_it() {
     let mut spare = Agent::on(cluster.switch.host(9), &["--name", "m1"]);
     spare.restart();
     assert_fails(&spare, &format!("cluster restore {dir}/backups"), "recovery key");
+    ctl(&spare, 0, &format!("cluster restore {dir}/backups --recovery-key-file {key} --at 0s"));
     ctl(&spare, 0, &format!("cluster restore {dir}/backups --recovery-key-file {key}"));
     assert!(ctl(&spare, 1, "status").stdout.contains("nothing runs"));
     assert_fails(&spare, "cluster resume", "of the original cluster is running");
     assert_ne!(spare.ctl(&["exec", "app_db", "true"]).code, 0);
     assert_eq!(ctl(&spare, 0, "ps -q").stdout, "");
 
-    assert!(ctl(&spare, 0, "cluster drill").stderr.contains("app_probe: privileged, network_mode"));
+    assert!(
+        ctl(&spare, 0, "cluster drill")
+            .stderr
+            .contains("app_probe: cap_add, privileged, network_mode")
+    );
     assert_eq!(shell(&spare, "app_probe", "touch /host || echo denied"), "denied\n");
     assert_fails(&spare, &format!("cluster restore {dir}/backups"), "data of a drill");
     assert_eq!(in_volume(&spare, "cat f; echo drill >f; wget -qO- web/f"), "newest\nupload\n");

@@ -38,7 +38,7 @@ pub(super) fn check(
 }
 
 /// Searches breadth-first for a socket at or below `root`, without following symlinks.
-fn find(root: &Path) -> Option<PathBuf> {
+pub(super) fn find(root: &Path) -> Option<PathBuf> {
     let mut queue = VecDeque::from([(root.to_owned(), root.symlink_metadata().ok()?.file_type())]);
     let mut budget = 0..MAX_ENTRIES;
     while let Some((path, kind)) = queue.pop_front() {

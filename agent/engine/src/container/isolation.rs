@@ -106,7 +106,10 @@ fn replacement(node: &Node, mount: &Mount) -> Option<Mount> {
             return Some(local(name, path.strip_prefix(root).ok()?.to_str()?));
         }
     }
-    match path.exists() && !has_sockets && (mount.read_only || !path.is_dir()) {
+    let is_usable = |real: PathBuf| {
+        (mount.read_only || !real.is_dir()) && super::host_sockets::find(&real).is_none()
+    };
+    match !has_sockets && path.canonicalize().is_ok_and(is_usable) {
         true => Some(read_only),
         false => Some(local(drill::substitute(path.to_str()?), "")),
     }
