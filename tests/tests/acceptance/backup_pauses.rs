@@ -193,7 +193,7 @@ fn drain_moves_a_volume_after_its_backup() {
     let cluster = TestCluster::start(1, 1);
     let manager = &cluster.managers[0];
     ctl(manager, 0, "volume create app_data");
-    let dump = "dump: [sh, -c, 'touch /data/started; sleep 5; echo dump']";
+    let dump = "dump: sh -c 'touch /data/started; sleep 5; echo dump'";
     deploy(manager, manager.dir().to_str().unwrap(), dump);
     scope(|scope| {
         scope.spawn(|| manager.must(&BACKUP));
