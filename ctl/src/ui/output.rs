@@ -301,7 +301,9 @@ pub(crate) fn print_error(error: &anyhow::Error) {
 
 /// Prints the warnings of a response to stderr.
 pub(crate) fn warnings(warnings: &[String]) {
-    warnings.iter().for_each(|warning| note(format_args!("warning: {warning}")));
+    warnings
+        .iter()
+        .for_each(|warning| note(format_args!("warning: {}", warning.replace('\n', " "))));
 }
 
 #[cfg(test)]

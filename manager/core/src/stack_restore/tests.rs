@@ -361,9 +361,14 @@ fn constraint_on_a_lost_node_gives_way_to_the_current_one_or_the_chosen_node() {
     let mut pinned = app(2);
     pin(&mut pinned);
     pin(&mut point.revision.snapshot);
-    site.set_state(lost.node.unwrap(), NodeState::Down);
-    Site(site.0.clone()).start(&point).unwrap();
+    let mut unpinned = Site(site.0.clone());
+    unpinned.set_state(lost.node.unwrap(), NodeState::Down);
+    unpinned.start(&point).unwrap();
     site.deploy(&pinned);
+    site.set_state(lost.node.unwrap(), NodeState::Down);
+    let waiting =
+        site.0.store.tasks().find(|task| task.is_live() && &*task.service_name == "app_db");
+    assert!(waiting.unwrap().spec.placement.is_some());
     assert!(matches!(site.start(&point), Err(RestoreError::Unplaced(_))));
     site.0.commit(|store, context, changes| {
         start(store, (&point, &other), Requester::default(), context, changes).unwrap()

@@ -97,10 +97,14 @@ pub(super) fn check_target(
         services(store, volumes).filter(|service| !service.is_global()).collect();
     // The volumes of a lost node are restored one at a time.
     let source = source.and_then(|node| store.node(node));
-    if source.is_some_and(|node| node.status.state() == NodeState::Ready) {
+    let is_reachable = source.is_some_and(|node| node.status.state() == NodeState::Ready);
+    if is_reachable {
         check_nothing_stays(store, volumes, &users, target)?;
     }
-    let live = users.iter().flat_map(|service| tasks(store, service, volumes));
+    // A task that waits for a lost node with an earlier spec is replaced, and never moves.
+    let live = users.iter().flat_map(|service| {
+        tasks(store, service, volumes).filter(move |task| is_reachable || service.is_current(task))
+    });
     let live = live.filter(|task| task.is_live()).map(|task| ((task.service, task.slot), task));
     let one_per_slot = live.collect::<BTreeMap<_, _>>().into_values().collect();
     match scheduler::relocation_refusal(store, &users, one_per_slot, target) {
