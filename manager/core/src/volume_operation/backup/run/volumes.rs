@@ -51,10 +51,15 @@ pub(crate) fn covered<'a>(store: &'a Store, stack: &str) -> Vec<(&'a Arc<Volume>
 /// Returns a warning that names the volumes of `stack`, or of the cluster, that no policy covers.
 pub(crate) fn uncovered(store: &Store, stack: &str) -> Option<String> {
     let covered: BTreeSet<VolumeId> = covered(store, stack).iter().map(|(one, _)| one.id).collect();
+    // Only a backup of the clone itself is expected to have its volumes.
+    let is_of_clone = |service: &str| {
+        let owner = store.service_by_name(service).and_then(|one| store.stack(one.stack?));
+        owner.is_some_and(|owner| owner.spec.clone_origin.is_some())
+    };
     let others = store.volumes().filter(|volume| {
         !covered.contains(&volume.id)
             && !volume.is_unwritten()
-            && volume.services().next().is_some()
+            && volume.services().any(|name| !stack.is_empty() || !is_of_clone(name))
             && is_in_scope(store, volume, stack)
     });
     let names = Vec::from_iter(BTreeSet::from_iter(others.map(|volume| volume.name.as_str())));
