@@ -65,11 +65,10 @@ impl RestoreApi {
                     .recovery()
                     .is_some_and(|one| one.mode() == RecoveryMode::Drill) =>
             {
-                return Err(failed(
-                    "this host has the data of a drill; run \"ctl cluster resume\", or erase the \
-                     drill first: stop the agent, run \"agent --end-containers\", and delete its \
-                     whole data directory",
-                ));
+                return Err(failed(format!(
+                    "this host has the data of a drill; {}",
+                    recovery::ERASE_DRILL_HINT
+                )));
             }
             Role::Manager(manager) if manager.raft().is_leader() => {
                 recovery::contents(&manager.store(), self.node.id)

@@ -81,6 +81,8 @@ impl Api {
         force: bool,
     ) -> Result<(), Status> {
         let draft = &plan.clone();
+        let ends_drill = draft.mode() == RecoveryMode::Resume
+            && store.recovery().is_some_and(|old| old.mode() == RecoveryMode::Drill);
         let mut pending: Vec<_> = draft.volumes.iter().cloned().enumerate().collect();
         pending.retain(|(_, entry)| entry.state() == RecoveredVolumeState::Pending);
         let listings = stream::iter(pending).map(|(index, entry)| async move {
@@ -90,7 +92,17 @@ impl Api {
         while let Some((index, listed)) = listings.next().await {
             let entry = &mut plan.volumes[index];
             match listed {
-                Ok(snapshots) => recovery::choose_snapshot(store, draft, entry, &snapshots),
+                Ok(snapshots) => {
+                    let is_outdated = recovery::choose_snapshot(store, draft, entry, &snapshots);
+                    if is_outdated && ends_drill && !force {
+                        return Err(Status::failed_precondition(format!(
+                            "{} has a newer backup than this drill; {}, or use --force to resume \
+                             with the older data",
+                            entry.name,
+                            recovery::ERASE_DRILL_HINT
+                        )));
+                    }
+                }
                 Err(status) if force => {
                     entry.set_state(RecoveredVolumeState::Failed);
                     status.message().clone_into(&mut entry.message);

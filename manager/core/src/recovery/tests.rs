@@ -222,6 +222,7 @@ fn only_snapshots_of_the_original_are_chosen() {
     recovery.backup = "run".into();
     recovery.backup_at = Some(Timestamp { seconds: 2, nanos: 0 });
     assert_eq!(choose(&recovery, &with_run), (State::Pending, "aa".into()));
+    assert!(choose_snapshot(&store, &recovery, &mut recovery.volumes[0].clone(), &with_run));
     recovery.point_in_time = true;
     assert_eq!(choose(&recovery, &all), (State::Pending, "aa".into()));
 }

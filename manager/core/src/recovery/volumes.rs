@@ -70,14 +70,15 @@ pub fn snapshot_query(
 }
 
 /// Chooses the newest snapshot of the original cluster for a pending volume, or the snapshot of the
-/// backup that the operator has chosen. `snapshots` are ordered from old to new.
+/// backup that the operator has chosen. `snapshots` are ordered from old to new. Returns whether a
+/// later backup has a newer snapshot, which cannot be used with the restored state.
 pub fn choose_snapshot(
     store: &Store,
     recovery: &ClusterRecovery,
     entry: &mut RecoveredVolume,
     snapshots: &[VolumeSnapshot],
-) {
-    let Some(volume) = record(store, entry) else { return };
+) -> bool {
+    let Some(volume) = record(store, entry) else { return false };
     let is_known = |one: &VolumeSnapshot| {
         !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)
     };
@@ -134,7 +135,11 @@ pub fn choose_snapshot(
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
         }
-        None if is_drill || volume.per_node => (State::Empty, "it has no backup"),
+        None if (is_drill && policy::effective(store, volume, None).is_err())
+            || volume.per_node =>
+        {
+            (State::Empty, "it has no backup")
+        }
         None => (State::Failed, "it has no backup"),
     };
     if let Some(chosen) = chosen {
@@ -142,6 +147,7 @@ pub fn choose_snapshot(
     }
     entry.set_state(state);
     message.clone_into(&mut entry.message);
+    omission.is_some()
 }
 
 /// Returns whether another record has the volume's name on `node`.
