@@ -42,6 +42,7 @@ impl Writer<'_> {
         let may_meet = rules.is_empty() || other_rules.is_empty() || rules == other_rules;
         may_meet
             && (self.mount.r#type() == MountType::Volume
+                || (!other.mount.node_id.is_empty() && self.mount.source == other.mount.source)
                 || repository(&task.container().image) == repository(&other_task.container().image))
     }
 }
@@ -85,7 +86,8 @@ fn is_intended(stack: &StackSpec, name: &str, writer: Writer<'_>) -> bool {
 }
 
 /// Checks the data that `services` of `stack` write to. Returns a warning for data that the stack
-/// already shares, or that it probably shares on purpose.
+/// already shares, or that it probably shares on purpose. For a service outside stacks, `stack` is
+/// empty.
 ///
 /// # Errors
 /// Fails if the stack would start writing to the data of other writers without saying so.
@@ -94,7 +96,7 @@ pub(super) fn check<'a>(
     stack: &StackSpec,
     services: impl Iterator<Item = &'a ServiceSpec>,
 ) -> Result<Vec<String>, DeployError> {
-    let mut data: BTreeMap<String, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    let mut data: BTreeMap<String, (Vec<Writer<'_>>, Vec<_>)> = BTreeMap::new();
     for (name, writer) in services.flat_map(written) {
         if !is_intended(stack, &name, writer) {
             data.entry(name).or_default().0.push(writer);
@@ -106,18 +108,32 @@ pub(super) fn check<'a>(
     for service in store.services() {
         let owner: Option<&Stack> = service.stack.and_then(|id| store.stack(id)).map(|one| &**one);
         for (name, writer) in written(&service.spec) {
-            data.entry(name).and_modify(|(_, present)| present.push((owner, writer)));
+            for (other, (new, present)) in &mut data {
+                // A project path is also written through the directories above and below it.
+                let is_nested = !writer.mount.node_id.is_empty()
+                    && mounts::overlap(&name, other)
+                    && new.iter().any(|one| one.duplicates(writer));
+                if name == *other || is_nested {
+                    present.push((owner, writer));
+                }
+            }
         }
     }
     let mut warnings = Vec::new();
     // A bind-backed volume is reported by its name before its path.
     for (name, (new, present)) in data.into_iter().rev() {
-        let (own, mut others): (Vec<_>, Vec<_>) = present
-            .into_iter()
-            .partition(|(owner, _)| owner.is_some_and(|one| one.spec.name == stack.name));
+        let (own, mut others): (Vec<_>, Vec<_>) =
+            present.into_iter().partition(|(owner, writer)| match owner {
+                Some(owner) => owner.spec.name == stack.name,
+                None => new.iter().any(|one| one.service.name == writer.service.name),
+            });
         let is_path = name.starts_with('/');
         // The stack whose data others share on purpose may be removed and deployed again.
-        if is_path || !own.is_empty() || has_stack_prefix(&name, &stack.name) {
+        if is_path
+            || !own.is_empty()
+            || stack.name.is_empty()
+            || has_stack_prefix(&name, &stack.name)
+        {
             others.retain(|(owner, writer)| {
                 owner.is_some_and(|one| !is_intended(&one.spec, &name, *writer))
             });

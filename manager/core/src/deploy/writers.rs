@@ -49,14 +49,13 @@ pub fn check_writers(
     };
     for service in services {
         // The deploy of a whole stack has made these checks.
-        if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit())
-            && let Some(stack) =
-                pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?))
-        {
+        if pending_stack.as_ref().is_none_or(|stack| stack.is_implicit()) {
+            let stack = pending_stack.as_ref().or_else(|| Some(&**store.stack(service.stack?)?));
+            let stack = stack.map(|stack| Arc::clone(&stack.spec)).unwrap_or_default();
             super::isolation::check_service(store, &service)?;
             check.warnings.extend(super::sharing::check(
                 store,
-                &stack.spec,
+                &stack,
                 [&*service.spec].into_iter(),
             )?);
         }

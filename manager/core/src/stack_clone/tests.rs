@@ -364,3 +364,19 @@ fn clone_has_no_privileges_or_socket_directory_unless_it_opts_in() {
         assert!(own.mounts[0].source.starts_with("stage_"));
     }
 }
+
+#[test]
+fn subdirectories_and_services_outside_stacks_are_second_writers_too() {
+    let mut cluster = cluster();
+    deploy(&mut cluster, project("live", &["pgdata", "/project/data"])).unwrap();
+    let nested = deploy(&mut cluster, project("stage", &["/project/data/pg"]));
+    assert!(matches!(nested, Err(DeployError::SharedMount { .. })), "{nested:?}");
+
+    let mut spec = declared(&mut project("single", &["pgdata"]), "db").clone();
+    spec.task.get_or_insert_default().networks.clear();
+    let created = request(&mut cluster, |store, context, changes| {
+        crate::deploy::create_service(store, spec, context, changes)?;
+        check_writers(store, WriterOptions::default(), context, changes)
+    });
+    assert!(matches!(created, Err(DeployError::SharedMount { .. })), "{created:?}");
+}

@@ -142,7 +142,7 @@ impl Isolation<'_> {
             && !looks_like_file(&mount.source)
         {
             let source = self.names.own(&file_name(&mount.source));
-            self.note("volume", &source, format!("replaces {} and starts empty", mount.source));
+            self.note("volume", &source, format!("replaces {}", mount.source));
             let (target, volume) = (mount.target.clone(), Some(VolumeOptions::default()));
             let replicas = VolumeReplicas::Shared.into();
             *mount = Mount { source, target, volume, replicas, ..Mount::default() };
