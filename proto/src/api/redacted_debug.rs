@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{BackupSecrets, BuildSecret, RegistryAuth};
+use crate::v1::{BuildSecret, RegistryAuth};
 
 impl fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -16,11 +16,18 @@ impl fmt::Debug for BuildSecret {
     }
 }
 
-impl fmt::Debug for BackupSecrets {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BackupSecrets(…)")
-    }
+/// Implements `Debug` to print only the names of these messages.
+macro_rules! opaque {
+    ($($message:ident),*) => {$(
+        impl fmt::Debug for crate::v1::$message {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(concat!(stringify!($message), "(…)"))
+            }
+        }
+    )*};
 }
+
+opaque!(BackupSecrets, ClusterRepository, GetBackupKeyResponse, RestoreClusterRequest, SetBackupPolicyRequest, SetBackupPolicyResponse);
 
 #[cfg(test)]
 mod tests {
