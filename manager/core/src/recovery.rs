@@ -18,7 +18,7 @@ use shoal_proto::v1::{
 pub use plan::{RecoveryError, plan};
 pub use sources::{Sources, candidates};
 pub use steps::advance;
-pub use volumes::{choose_snapshot, snapshot_query};
+pub use volumes::{SnapshotConflict, choose_snapshot, snapshot_query};
 
 use crate::clock_random::Context;
 use crate::orchestrator::run_state::with_state;

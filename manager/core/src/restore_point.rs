@@ -15,7 +15,7 @@ use select::{describe_time, is_by};
 use crate::stack_history;
 use crate::store::{StackRevision, Store, Volume};
 use crate::volume_operation::backup::run::{self, contents};
-use crate::volume_operation::backup::{PolicyError, policy};
+use crate::volume_operation::backup::{PolicyError, history, policy};
 
 /// The reason why there is no restore point.
 #[derive(Debug, thiserror::Error)]
@@ -221,6 +221,20 @@ impl RestorePoint {
         if !is_exact && repositories.any(|one| !one.key_name.is_empty()) {
             // A deleted volume of the same name may have belonged to another stack.
             fitting.retain(|one| volume.is_source_of(one));
+        }
+        if let Some(backup) = self.backup.as_ref().filter(|_| !is_exact) {
+            let follows_deploy = |one: &VolumeSnapshot| {
+                !is_by(one.created_at, backup.created_at)
+                    && history::is_of_other_revision(&self.store, volume, one)
+            };
+            self.warnings.extend(fitting.last().filter(|one| follows_deploy(one)).map(|one| {
+                format!(
+                    "the newer snapshot {:.8} of {volume} is from a later deploy; to keep the \
+                     current revision, use \"ctl volume restore\" instead",
+                    one.id
+                )
+            }));
+            fitting.retain(|one| !follows_deploy(one));
         }
         if fitting.is_empty() {
             return Err(PointError::NoSnapshot(volume.name.clone()));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use shoal_core::recovery::{self, RecoveryError};
+use shoal_core::recovery::{self, RecoveryError, SnapshotConflict};
 use shoal_core::store::Store;
 use shoal_proto::v1::{
     ClusterRecovery, FormerNode, RecoveredVolume, RecoveredVolumeState, RecoveryMode,
@@ -93,15 +93,21 @@ impl Api {
             let entry = &mut plan.volumes[index];
             match listed {
                 Ok(snapshots) => {
-                    let is_outdated = recovery::choose_snapshot(store, draft, entry, &snapshots);
-                    if is_outdated && ends_drill && !force {
-                        return Err(Status::failed_precondition(format!(
-                            "{} has a newer backup than this drill; {}, or use --force to resume \
-                             with the older data",
-                            entry.name,
+                    let conflict = recovery::choose_snapshot(store, draft, entry, &snapshots);
+                    let name = &entry.name;
+                    return Err(Status::failed_precondition(match conflict.filter(|_| !force) {
+                        Some(SnapshotConflict::NewerBackup) if ends_drill => format!(
+                            "{name} has a newer backup than this drill; {}, or use --force to \
+                             resume with the older data",
                             recovery::ERASE_DRILL_HINT
-                        )));
-                    }
+                        ),
+                        Some(SnapshotConflict::LaterDeploy) => format!(
+                            "the newest snapshot of {name} is from after a deploy that the backup \
+                             lacks; use --force to start the earlier revision on it, or repeat \
+                             \"ctl cluster restore\" with \"--at 0s\" to use older data"
+                        ),
+                        _ => continue,
+                    }));
                 }
                 Err(status) if force => {
                     entry.set_state(RecoveredVolumeState::Failed);

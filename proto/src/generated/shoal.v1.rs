@@ -185,6 +185,9 @@ pub struct BackupJob {
     /// Why the managers have dropped the policy's pause. The snapshot is then marked as inconsistent.
     #[prost(string, tag = "30")]
     pub inconsistency: ::prost::alloc::string::String,
+    /// The revisions of the stacks that use the volume, as STACK:NUMBER with spaces between them.
+    #[prost(string, tag = "6")]
+    pub revisions: ::prost::alloc::string::String,
 }
 impl ::prost::Name for BackupJob {
     const NAME: &'static str = "BackupJob";
@@ -379,6 +382,9 @@ pub struct VolumeSnapshot {
     /// Set if a manual backup put the snapshot outside the volume's default repository.
     #[prost(message, optional, tag = "13")]
     pub repository: ::core::option::Option<BackupRepository>,
+    /// See BackupJob. Empty if unknown.
+    #[prost(string, tag = "14")]
+    pub revisions: ::prost::alloc::string::String,
 }
 impl ::prost::Name for VolumeSnapshot {
     const NAME: &'static str = "VolumeSnapshot";
@@ -599,6 +605,7 @@ impl ::prost::Name for ClusterBackupConfig {
 }
 /// A location of the cluster's backups, with the secrets that open it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ClusterRepository {
     /// As in BackupRepository, without a trailing slash.
     #[prost(string, tag = "1")]
@@ -625,6 +632,7 @@ impl ::prost::Name for ClusterRepository {
 }
 /// Request of BackupPolicies.SetBackupPolicy. Empty fields keep their current value or default.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetBackupPolicyRequest {
     /// The repository's location, `schedule`, `time_zone`, `keep`, `timeout` and `max_pause`.
     #[prost(message, optional, tag = "1")]
@@ -654,6 +662,7 @@ impl ::prost::Name for SetBackupPolicyRequest {
 }
 /// Response of BackupPolicies.SetBackupPolicy.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetBackupPolicyResponse {
     /// The new policy and what it does not cover.
     #[prost(message, optional, tag = "1")]
@@ -756,6 +765,7 @@ impl ::prost::Name for GetBackupKeyRequest {
 }
 /// Response of BackupPolicies.GetBackupKey.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBackupKeyResponse {
     /// The location that the key opens.
     #[prost(string, tag = "1")]
@@ -1203,6 +1213,7 @@ impl ::prost::Name for Meta {
 }
 /// Selects a backup and supplies its keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreClusterRequest {
     /// Location of the cluster's backup policy, or the absolute path of a backup file on the node.
     #[prost(string, tag = "1")]
@@ -1405,9 +1416,6 @@ pub struct RecoveredVolume {
     /// ID of the restore operation.
     #[prost(string, tag = "9")]
     pub operation_id: ::prost::alloc::string::String,
-    /// Location of the volume's restic repository at the time of the backup.
-    #[prost(string, tag = "10")]
-    pub location: ::prost::alloc::string::String,
 }
 impl ::prost::Name for RecoveredVolume {
     const NAME: &'static str = "RecoveredVolume";

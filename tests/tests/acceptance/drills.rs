@@ -138,3 +138,37 @@ fn restored_file_neither_replaces_snapshots_nor_sends_alerts() {
     assert_eq!(in_volume(&spare, "cat f"), "production\n");
     assert!(receiver.requests("/hook").is_empty());
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn data_of_a_later_deploy_is_not_restored_under_the_earlier_revision() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let original = Agent::start();
+    original.import_busybox();
+    let dir = original.dir().display().to_string();
+    let release = |version: u32| {
+        let text = format!(
+            "services: {{db: {{image: busybox, init: true, command: sleep 100{version}, \
+             volumes: ['data:/data']}}}}\n\
+             volumes: {{data: {{x-shoal-backup: {{schedule: '@yearly'}}}}}}"
+        );
+        ctl(&original, 0, &format!("stack deploy -f {} app", original.file("app.yml", &text)));
+        in_volume(&original, &format!("echo {version} >schema"));
+    };
+    let key = original.file("key", &ctl(&original, 0, &format!("backup policy set {dir}")).stdout);
+    release(1);
+    ctl(&original, 0, "backup run");
+    release(2);
+    ctl(&original, 0, "volume backup app_data");
+
+    let spare = Agent::start();
+    let restore = format!("cluster restore {dir} --recovery-key-file {key}");
+    ctl(&spare, 0, &restore);
+    assert_fails(&spare, "cluster drill", "after a deploy that the backup lacks");
+    ctl(&spare, 0, &format!("{restore} --at 0s"));
+    ctl(&spare, 0, "cluster drill");
+    assert_eq!(in_volume(&spare, "cat schema"), "1\n");
+}

@@ -132,6 +132,7 @@ impl<'a> Backup<'a> {
             instance: self.job.instance.clone(),
             history: self.job.history.clone(),
             restored: self.job.restored,
+            revisions: self.job.revisions.clone(),
             run_id: self.job.run_id.clone(),
             retention_group: self.job.retention_group.clone(),
             size_bytes,

@@ -45,6 +45,7 @@ pub(super) fn options(snapshot: &VolumeSnapshot) -> Vec<String> {
         ("restored", flag(snapshot.restored)),
         ("run", snapshot.run_id.as_str()),
         ("group", snapshot.retention_group.as_str()),
+        ("revisions", snapshot.revisions.as_str()),
         ("size", size.as_str()),
         ("inconsistent", flag(snapshot.inconsistent)),
     ];
@@ -105,6 +106,7 @@ fn convert(listed: Listed) -> VolumeSnapshot {
         restored: take("restored") == "true",
         run_id: take("run"),
         retention_group: take("group"),
+        revisions: take("revisions"),
         size_bytes: take("size").parse().ok(),
         inconsistent: take("inconsistent") == "true",
         labels: tags,
@@ -138,6 +140,7 @@ mod tests {
             restored: true,
             run_id: "r".into(),
             retention_group: "stack:shop".into(),
+            revisions: "shop:7 wiki:1".into(),
             size_bytes: Some(0),
             inconsistent: true,
             labels: [("a".into(), "b=c".into())].into(),

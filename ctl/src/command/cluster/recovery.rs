@@ -27,7 +27,7 @@ pub(crate) struct Options {
     /// Exit without waiting for the volumes and services
     #[arg(short, long)]
     detach: bool,
-    /// Continue even if a repository is unreadable, an old manager answers, or a drill is outdated
+    /// Continue even if a repository is unreadable, an old manager answers, or the state is outdated
     #[arg(short, long)]
     force: bool,
 }

@@ -66,12 +66,6 @@ pub(super) async fn run(client: &Client, args: Restore) -> anyhow::Result<()> {
     };
     let restarted = tokio::time::timeout(RESTART_TIMEOUT, restarted).await.ok();
     restarted.context("the agent has not started with the restored cluster; see its log")?;
-    if recovery.backup_at.is_some() && !recovery.point_in_time {
-        output::note(
-            "A volume that was backed up by itself after this backup gets that newer data. If a deploy \
-             migrated it in between, repeat this command with \"--at 0s\" to ignore such snapshots.",
-        );
-    }
     let source = match &recovery.backup_at {
         None => args.location,
         at => format!(

@@ -222,7 +222,14 @@ fn only_snapshots_of_the_original_are_chosen() {
     recovery.backup = "run".into();
     recovery.backup_at = Some(Timestamp { seconds: 2, nanos: 0 });
     assert_eq!(choose(&recovery, &with_run), (State::Pending, "aa".into()));
-    assert!(choose_snapshot(&store, &recovery, &mut recovery.volumes[0].clone(), &with_run));
+    let conflict = |snapshots: &[VolumeSnapshot]| {
+        choose_snapshot(&store, &recovery, &mut recovery.volumes[0].clone(), snapshots)
+    };
+    assert_eq!(conflict(&all), None);
+    assert_eq!(conflict(&with_run), Some(super::SnapshotConflict::NewerBackup));
+    let mut migrated = all.clone();
+    migrated[1].revisions = "shop:9".into();
+    assert_eq!(conflict(&migrated), Some(super::SnapshotConflict::LaterDeploy));
     recovery.point_in_time = true;
     assert_eq!(choose(&recovery, &all), (State::Pending, "aa".into()));
 }

@@ -14,6 +14,7 @@ use crate::clock_random::Context;
 use crate::store::{Changes, Node, Object, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume::ready_node;
+use crate::volume_operation::backup::history::is_of_other_revision;
 use crate::volume_operation::backup::policy::{self, PolicyError};
 use crate::volume_operation::restore::{self, Fill};
 
@@ -69,16 +70,24 @@ pub fn snapshot_query(
     Some((Arc::clone(successor(store, recovery, entry)?), request))
 }
 
+/// A reason to ask the operator before a snapshot is restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SnapshotConflict {
+    /// A later backup has a newer snapshot, which cannot be used with the restored state.
+    NewerBackup,
+    /// The snapshot was taken after a deploy that the restored state lacks.
+    LaterDeploy,
+}
+
 /// Chooses the newest snapshot of the original cluster for a pending volume, or the snapshot of the
-/// backup that the operator has chosen. `snapshots` are ordered from old to new. Returns whether a
-/// later backup has a newer snapshot, which cannot be used with the restored state.
+/// backup that the operator has chosen. `snapshots` are ordered from old to new.
 pub fn choose_snapshot(
     store: &Store,
     recovery: &ClusterRecovery,
     entry: &mut RecoveredVolume,
     snapshots: &[VolumeSnapshot],
-) -> bool {
-    let Some(volume) = record(store, entry) else { return false };
+) -> Option<SnapshotConflict> {
+    let volume = record(store, entry)?;
     let is_known = |one: &VolumeSnapshot| {
         !entry.snapshot_id.is_empty() && one.id.starts_with(&entry.snapshot_id)
     };
@@ -122,15 +131,15 @@ pub fn choose_snapshot(
     let mut users = volume.services().filter_map(|name| store.service_by_name(name));
     let is_needed = users.any(|service| !super::is_cloned(store, service));
     let is_drill = recovery.mode() == RecoveryMode::Drill;
+    let follows_deploy = !is_excluded
+        && chosen.is_some_and(|one| is_later(one) && is_of_other_revision(store, volume, one));
     let (state, message) = match chosen {
         None if !is_needed => {
             (State::Unspecified, "it has no backup, and is unused or a stopped clone's")
         }
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
         Some(one) if one.inconsistent => (State::Pending, inconsistency.as_str()),
-        Some(one) if omission.is_none() && is_later(one) && one.run_id.is_empty() => {
-            (State::Pending, "newer than the cluster's state, so repeat any deploy made in between")
-        }
+        Some(_) if follows_deploy => (State::Pending, "it is from a later deploy; repeat that deploy"),
         Some(_) => (State::Pending, omission.as_deref().unwrap_or_default()),
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
@@ -147,7 +156,7 @@ pub fn choose_snapshot(
     }
     entry.set_state(state);
     message.clone_into(&mut entry.message);
-    omission.is_some()
+    follows_deploy.then_some(SnapshotConflict::LaterDeploy).or(omission.map(|_| SnapshotConflict::NewerBackup))
 }
 
 /// Returns whether another record has the volume's name on `node`.

@@ -1,6 +1,9 @@
 //! Tracks whose data a volume's snapshots hold, and records the results of its backups.
 
+use std::collections::BTreeSet;
+
 use shoal_proto::v1::{
+VolumeSnapshot,
     BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
 };
 
@@ -17,10 +20,22 @@ pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
     store.instance().clone_into(&mut job.instance);
     volume.history().clone_into(&mut job.history);
     job.restored = volume.backup.restored;
+    job.revisions = revisions(store, volume);
     super::run::stamp(store, job);
     let usual = policy::effective(store, volume, None).ok().and_then(|policy| policy.repository);
     job.manual =
         repository(job).map(|one| &one.location) != usual.as_ref().map(|one| &one.location);
+}
+
+fn revisions(store: &Store, volume: &Volume) -> String {
+    let stacks = volume.services().filter_map(|name| store.stack(store.service_by_name(name)?.stack?));
+    let all: BTreeSet<_> = stacks.map(|one| format!("{}:{}", one.spec.name, one.revision)).collect();
+    Vec::from_iter(all).join(" ")
+}
+
+/// Returns whether a deploy lies between `store` and `snapshot`. It may have migrated the data.
+pub(crate) fn is_of_other_revision(store: &Store, volume: &Volume, snapshot: &VolumeSnapshot) -> bool {
+    !snapshot.revisions.is_empty() && snapshot.revisions != revisions(store, volume)
 }
 
 fn repository(job: &BackupJob) -> Option<&BackupRepository> {
