@@ -35,7 +35,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Encoding must be deterministic, because managers compare stored bytes.
     config.btree_map(["."]);
     // These types have handwritten `Debug` implementations that redact secrets.
-    config.skip_debug(["shoal.v1.RegistryAuth", "shoal.v1.BuildSecret", "shoal.v1.BackupSecrets", "shoal.v1.ClusterRepository", "shoal.v1.GetBackupKeyResponse", "shoal.v1.RestoreClusterRequest", "shoal.v1.SetBackupPolicyRequest", "shoal.v1.SetBackupPolicyResponse"]);
+    config.skip_debug([
+        "shoal.v1.RegistryAuth",
+        "shoal.v1.BuildSecret",
+        "shoal.v1.BackupSecrets",
+        "shoal.v1.ClusterRepository",
+        "shoal.v1.GetBackupKeyResponse",
+        "shoal.v1.RestoreClusterRequest",
+        "shoal.v1.SetBackupPolicyRequest",
+        "shoal.v1.SetBackupPolicyResponse",
+    ]);
     config
         .service_generator(Box::new(services::SharedBodies::new()))
         .bytes([

@@ -27,7 +27,14 @@ macro_rules! opaque {
     )*};
 }
 
-opaque!(BackupSecrets, ClusterRepository, GetBackupKeyResponse, RestoreClusterRequest, SetBackupPolicyRequest, SetBackupPolicyResponse);
+opaque!(
+    BackupSecrets,
+    ClusterRepository,
+    GetBackupKeyResponse,
+    RestoreClusterRequest,
+    SetBackupPolicyRequest,
+    SetBackupPolicyResponse
+);
 
 #[cfg(test)]
 mod tests {

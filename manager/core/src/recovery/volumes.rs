@@ -139,7 +139,9 @@ pub fn choose_snapshot(
         }
         _ if is_excluded => (State::Empty, "it is excluded from backups"),
         Some(one) if one.inconsistent => (State::Pending, inconsistency.as_str()),
-        Some(_) if follows_deploy => (State::Pending, "it is from a later deploy; repeat that deploy"),
+        Some(_) if follows_deploy => {
+            (State::Pending, "it is from a later deploy; repeat that deploy")
+        }
         Some(_) => (State::Pending, omission.as_deref().unwrap_or_default()),
         None if !entry.snapshot_id.is_empty() => {
             (State::Failed, "its repository lacks the snapshot")
@@ -156,7 +158,9 @@ pub fn choose_snapshot(
     }
     entry.set_state(state);
     message.clone_into(&mut entry.message);
-    follows_deploy.then_some(SnapshotConflict::LaterDeploy).or(omission.map(|_| SnapshotConflict::NewerBackup))
+    follows_deploy
+        .then_some(SnapshotConflict::LaterDeploy)
+        .or(omission.map(|_| SnapshotConflict::NewerBackup))
 }
 
 /// Returns whether another record has the volume's name on `node`.

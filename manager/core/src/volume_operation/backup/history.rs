@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use shoal_proto::v1::{
-VolumeSnapshot,
-    BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeState,
+    BackupJob, BackupRepository, VolumeOperation, VolumeOperationKind as Kind, VolumeSnapshot,
+    VolumeState,
 };
 
 use super::{policy, record_attempt};
@@ -28,13 +28,19 @@ pub(crate) fn stamp(store: &Store, volume: &Volume, job: &mut BackupJob) {
 }
 
 fn revisions(store: &Store, volume: &Volume) -> String {
-    let stacks = volume.services().filter_map(|name| store.stack(store.service_by_name(name)?.stack?));
-    let all: BTreeSet<_> = stacks.map(|one| format!("{}:{}", one.spec.name, one.revision)).collect();
+    let stacks =
+        volume.services().filter_map(|name| store.stack(store.service_by_name(name)?.stack?));
+    let all: BTreeSet<_> =
+        stacks.map(|one| format!("{}:{}", one.spec.name, one.revision)).collect();
     Vec::from_iter(all).join(" ")
 }
 
 /// Returns whether a deploy lies between `store` and `snapshot`. It may have migrated the data.
-pub(crate) fn is_of_other_revision(store: &Store, volume: &Volume, snapshot: &VolumeSnapshot) -> bool {
+pub(crate) fn is_of_other_revision(
+    store: &Store,
+    volume: &Volume,
+    snapshot: &VolumeSnapshot,
+) -> bool {
     !snapshot.revisions.is_empty() && snapshot.revisions != revisions(store, volume)
 }
 
