@@ -46,6 +46,10 @@ fn fuzz_agent_api() {
     agent.must(&["run", "-d", "--name", "one", "busybox", "sleep", "1000"]);
     let mut schema = Schema::from_descriptors(FILE_DESCRIPTOR_SET);
     schema.exclude_fields(".shoal.v1.ContainerSpec", &HOST_AFFECTING_FIELDS);
+    // A location such as "/" would create a repository on the test host.
+    for message in [".shoal.v1.BackupRepository", ".shoal.v1.ClusterRepositoryRequest"] {
+        schema.exclude_fields(message, &["location"]);
+    }
     let mut words =
         Dictionary::new(&["busybox", "one", "bridge", "true", "data", "tcp", "missing"]);
     let seed = env_number("SHOAL_FUZZ_SEED", 1);

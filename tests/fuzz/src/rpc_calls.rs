@@ -18,9 +18,12 @@ use crate::random_message::{Call, Dictionary, Schema};
 pub const CLUSTER_SERVICES: [&str; 7] =
     ["Dispatcher", "NodeCa", "Raft", "Control", "Blobs", "VolumeTransfer", "Audit"];
 /// Services exposed to users on the node's local socket.
-pub const LOCAL_SERVICES: [&str; 14] = [
+pub const LOCAL_SERVICES: [&str; 19] = [
     "Alerts",
+    "BackupPolicies",
+    "BackupRuns",
     "Builds",
+    "ClusterRestore",
     "Configs",
     "Containers",
     "Control",
@@ -28,8 +31,10 @@ pub const LOCAL_SERVICES: [&str; 14] = [
     "Ingress",
     "Lock",
     "Projects",
+    "Recovery",
     "Secrets",
     "Stacks",
+    "StateBackups",
     "Stats",
     "Tokens",
     "Volumes",

@@ -25,6 +25,35 @@ fn ids(agent: &Agent) -> Vec<String> {
     ctl(agent, 0, "volume snapshots -q app_data").stdout.lines().map(str::to_owned).collect()
 }
 
+/// Damages the largest pack of a restic repository. A second call repairs it.
+fn flip_a_bit(repository: &str) {
+    let packs = entries(format!("{repository}/data")).flat_map(entries);
+    let pack = packs.max_by_key(|pack| pack.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[1000] ^= 1;
+    fs::write(&pack, bytes).unwrap();
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn damaged_or_missing_repository_of_the_state_raises_alerts() {
+    let _turn = serial_guard();
+    if skip() {
+        return;
+    }
+    let agent = start();
+    let repository = repository(&agent);
+    let await_alert = |text| wait_for(text, || agent.ctl(&["status"]).stdout.contains(text));
+    ctl(&agent, 0, &format!("backup policy set {repository}"));
+    ctl(&agent, 0, "backup run");
+    flip_a_bit(&format!("{repository}/_cluster"));
+    ctl(&agent, 1, "backup check");
+    await_alert("has damaged backups");
+    fs::remove_dir_all(&repository).unwrap();
+    ctl(&agent, 1, "backup run");
+    await_alert("was not backed up completely");
+}
+
 #[test]
 #[ignore = "make acceptance"]
 fn second_cluster_neither_expires_nor_supersedes_snapshots() {
@@ -99,13 +128,7 @@ fn scheduled_check_raises_an_alert_until_the_damage_is_repaired() {
     deploy(&agent, &repository, "stop: false, check_schedule: '* * * * *'");
     in_volume(&agent, "head -c 100000 /dev/urandom >large");
     save(&agent, "saved", "");
-    let packs = entries(format!("{repository}/app_data/data")).flat_map(entries);
-    let pack = packs.max_by_key(|pack| pack.metadata().unwrap().len()).unwrap();
-    let flip = || {
-        let mut bytes = fs::read(&pack).unwrap();
-        bytes[1000] ^= 1;
-        fs::write(&pack, bytes).unwrap();
-    };
+    let flip = || flip_a_bit(&format!("{repository}/app_data"));
     let has_alert = || agent.ctl(&["status"]).stdout.contains("has damaged backups");
     flip();
     wait_for("the alert is raised", has_alert);
