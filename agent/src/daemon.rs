@@ -48,7 +48,7 @@ const INGRESS_DIR: &str = "ingress";
 /// Time allowed for open connections to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the process does once the agent has stopped.
+/// The next action of the process once the agent has stopped.
 pub(crate) enum Exit {
     Stop,
     /// Start again, as the manager of a restored cluster.

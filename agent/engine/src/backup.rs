@@ -129,7 +129,7 @@ async fn download(
     }
 }
 
-/// Deletes snapshots, whoever owns them. Deletes none unless all exist.
+/// Deletes snapshots of any owner. Deletes none unless all exist.
 pub(crate) async fn delete(
     node: &Node,
     location: &str,

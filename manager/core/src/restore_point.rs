@@ -60,7 +60,7 @@ pub struct RestorePoint {
     pub volumes: Vec<VolumePoint>,
     /// The revision's images that the backup may have.
     pub images: Vec<String>,
-    /// What is missing, or is from another time or cluster.
+    /// Notes on parts that are missing, or are from another time or cluster.
     pub warnings: Vec<String>,
 }
 

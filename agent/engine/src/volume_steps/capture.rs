@@ -68,7 +68,7 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// What ends a capture early.
+/// The conditions that end a capture early.
 pub(super) struct Limits {
     max_pause: Duration,
     canceled: CancellationToken,

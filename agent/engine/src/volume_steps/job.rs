@@ -24,7 +24,7 @@ pub(super) struct OperationState {
     pub(super) indexes: Mutex<BTreeMap<String, File>>,
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) upload_arrived: Notify,
-    /// What the previous step of an offline backup has captured.
+    /// The captures from the previous step of an offline backup.
     pub(super) contents: Mutex<Option<Contents>>,
     /// The results for the next report, by volume name.
     pub(super) results: parking_lot::Mutex<BTreeMap<String, BackupResult>>,

@@ -20,7 +20,7 @@ const SCHEDULED_COPY_RETENTION: Duration = Duration::from_secs(8 * 24 * 3600);
 /// How long the local copy of any other volume is kept.
 const MANUAL_COPY_RETENTION: Duration = Duration::from_secs(3600);
 
-/// What has been captured, by volume name. restic reads a volume without a copy directly.
+/// The captures, by volume name. restic reads a volume without a copy directly.
 #[derive(Default)]
 pub(super) struct Contents {
     copies: BTreeMap<String, LocalCopy>,

@@ -12,7 +12,7 @@ use super::{at, invalid, stamp};
 use crate::walk::ignore_missing;
 use crate::{Entry, HardLinks, SafeDir, Source, Walk, XattrPolicy, XattrReader, kind};
 
-/// What the copy needs at one path. The variants are those of [`super::wire::Tag`].
+/// A change to the copy at one path. The variants are those of [`super::wire::Tag`].
 pub(super) enum Change {
     Dir,
     DirEnd(Attributes),

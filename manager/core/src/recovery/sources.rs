@@ -30,7 +30,7 @@ pub fn candidates<'a>(
     chosen
 }
 
-/// What to take from the [`candidates`].
+/// The selection from the [`candidates`].
 #[derive(Debug, Default)]
 pub struct Sources {
     /// Index of the backup whose state is restored. Its images and all earlier images are needed.

@@ -1,4 +1,4 @@
-//! What a cluster that was restored from a backup may do (decision 0096).
+//! The restrictions on a cluster that was restored from a backup (decision 0096).
 
 use shoal_proto::NodeId;
 use shoal_proto::v1::ClusterRecovery;

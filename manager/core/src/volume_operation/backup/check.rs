@@ -52,7 +52,7 @@ impl Repository {
     }
 }
 
-/// What happened to a repository's check.
+/// A change in the state of a repository's check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The schedule of checks begins.
