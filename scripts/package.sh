@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds target/package/shoal_VERSION_ARCH.deb, and shoal-VERSION-ARCH.tar.gz with an install.sh for
 # hosts without apt. VERSION: overrides the version. PROFILE=dev: packages the development binaries,
-# for tests.
+# for tests. BUILT: see stage.sh. OUT: the output directory.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
@@ -9,7 +9,7 @@ need dpkg-deb dpkg
 version=${VERSION:-$(shoal_version)}
 machine=$(uname -m)
 arch=$(dpkg --print-architecture)
-out=target/package
+out=${OUT:-target/package}
 work=$out/work
 rm -rf "$work"
 mkdir -p "$work"

@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
 # stage.sh DIR: builds the binaries and copies all installable files into DIR. PREFIX: installation
 # prefix (/usr/local). UNITS: systemd unit directory. PROFILE=dev: use the development binaries, for
-# tests.
+# tests. BUILT: use the binaries in this directory, and do not run cargo.
 dir=$(mkdir -p "$1" && realpath "$1")
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 prefix=${PREFIX:-/usr/local}
 profile=${PROFILE:-release}
-need_to_build
-need python3 python3
-cargo build --profile "$profile" -p shoal-agent -p shoal-ctl
-built=target/${profile/#dev/debug}
+built=${BUILT:-target/${profile/#dev/debug}}
+if [ -z "${BUILT:-}" ]; then
+    need_to_build
+    need python3 python3
+    cargo build --profile "$profile" -p shoal-agent -p shoal-ctl
+fi
 
 install -D -s -m 755 "$built/agent" "$built/ctl" -t "$dir$prefix/bin"
 mkdir -p "$dir${UNITS:-/etc/systemd/system}"
@@ -30,4 +32,4 @@ gzip -9 -n -f "$share"/man/man[18]/*
 install -D -m 644 proto/proto/shoal/v1/*.proto -t "$share/shoal/proto/shoal/v1"
 install -D -m 644 examples/python-client/{client.py,compose.yml,requirements.txt} -t "$share/shoal/python-client"
 install -D -m 644 LICENSE -t "$share/doc/shoal"
-scripts/licenses.py >"$share/doc/shoal/THIRD-PARTY-LICENSES.txt"
+[ -n "${BUILT:-}" ] || scripts/licenses.py >"$share/doc/shoal/THIRD-PARTY-LICENSES.txt"

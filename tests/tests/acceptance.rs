@@ -14,6 +14,7 @@ mod encryption_faults;
 mod gateways;
 mod grpcurl;
 mod host_path_backups;
+mod hosts;
 mod ingress_updates;
 mod laptop;
 mod move_faults;

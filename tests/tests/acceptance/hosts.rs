@@ -1,0 +1,1 @@
+//! The package on Debian systems that are booted with systemd. See [`shoal_tests::SystemLab`].
