@@ -6,6 +6,7 @@ mod alert;
 pub(crate) mod assignments;
 mod backup_run;
 pub mod error_info;
+pub mod finding;
 pub mod grant;
 pub mod id;
 pub mod json;

@@ -44,6 +44,8 @@ pub enum Feature {
     OverlayAddresses,
     /// Services record [`crate::v1::ImageLimit`]s.
     ImageLimits,
+    /// Nodes have [`crate::v1::Finding`]s, which raise alerts.
+    HostFindings,
     /// Revisions record whether they add ingress ports.
     NewPorts,
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
@@ -70,6 +72,7 @@ impl Feature {
             | Self::OutcomeAlerts
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses
+            | Self::HostFindings
             | Self::NewPorts
             | Self::ClusterBackups
             | Self::ImageLimits => 10,

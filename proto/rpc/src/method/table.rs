@@ -272,6 +272,7 @@ const STATS: &[Method] = &[
     rpc("GetUsage", Operator, FanOut).viewer().cancel_on_disconnect(),
     rpc("GetUsageHistory", Operator, FanOut).viewer().cancel_on_disconnect(),
     rpc("CheckNetwork", Operator, FanOut).idempotent().cancel_on_disconnect(),
+    rpc("CheckNodes", Operator, FanOut).idempotent().cancel_on_disconnect(),
     rpc("GetRouteTraffic", Operator, FanOut).viewer().cancel_on_disconnect(),
 ];
 
