@@ -2772,6 +2772,10 @@ pub enum AlertCondition {
     BackupDamaged = 36,
     /// A backup repository could not be read for its check.
     BackupCheckFailed = 37,
+    /// A node reports a finding with the severity of a warning.
+    HostWarning = 75,
+    /// A node reports a finding with the severity of an error.
+    HostError = 76,
 }
 impl AlertCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2804,6 +2808,8 @@ impl AlertCondition {
             Self::BackupInconsistent => "ALERT_CONDITION_BACKUP_INCONSISTENT",
             Self::BackupDamaged => "ALERT_CONDITION_BACKUP_DAMAGED",
             Self::BackupCheckFailed => "ALERT_CONDITION_BACKUP_CHECK_FAILED",
+            Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
+            Self::HostError => "ALERT_CONDITION_HOST_ERROR",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2833,6 +2839,8 @@ impl AlertCondition {
             "ALERT_CONDITION_BACKUP_INCONSISTENT" => Some(Self::BackupInconsistent),
             "ALERT_CONDITION_BACKUP_DAMAGED" => Some(Self::BackupDamaged),
             "ALERT_CONDITION_BACKUP_CHECK_FAILED" => Some(Self::BackupCheckFailed),
+            "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
+            "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
             _ => None,
         }
     }
@@ -7315,6 +7323,219 @@ pub mod blobs_server {
 }
 crate::grpc::wire_message!(ReadBlobRequest);
 crate::grpc::wire_message!(ReadBlobResponse);
+/// A problem of a host, or an optional feature that the host lacks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// The check that the finding belongs to.
+    #[prost(enumeration = "HostCheck", tag = "1")]
+    pub check: i32,
+    /// How much the problem matters.
+    #[prost(enumeration = "FindingSeverity", tag = "2")]
+    pub severity: i32,
+    /// What is wrong, and its effect.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+    /// How to solve the problem, with a command if there is one.
+    #[prost(string, tag = "4")]
+    pub fix: ::prost::alloc::string::String,
+    /// The feature that the host lacks because of the problem, if any.
+    #[prost(enumeration = "HostFeature", tag = "5")]
+    pub feature: i32,
+}
+impl ::prost::Name for Finding {
+    const NAME: &'static str = "Finding";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Finding".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Finding".into()
+    }
+}
+/// An aspect of a host that is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HostCheck {
+    Unspecified = 0,
+    /// The kernel's version, features and modules, and the agent's privileges.
+    Kernel = 1,
+    /// The cgroup controllers.
+    Cgroups = 2,
+    /// Security modules and user namespaces.
+    Security = 3,
+    /// The rules of Shoal and of other firewalls.
+    Firewall = 4,
+    /// Interfaces, routes, sysctls and DNS.
+    Network = 5,
+    /// The system clock.
+    Clock = 6,
+    /// The filesystem of the data directory.
+    Disk = 7,
+    /// The programs that the agent runs.
+    Programs = 8,
+    /// The agent's configuration, certificates and service.
+    Agent = 9,
+    /// Starting a container, and connecting from it.
+    Container = 10,
+}
+impl HostCheck {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOST_CHECK_UNSPECIFIED",
+            Self::Kernel => "HOST_CHECK_KERNEL",
+            Self::Cgroups => "HOST_CHECK_CGROUPS",
+            Self::Security => "HOST_CHECK_SECURITY",
+            Self::Firewall => "HOST_CHECK_FIREWALL",
+            Self::Network => "HOST_CHECK_NETWORK",
+            Self::Clock => "HOST_CHECK_CLOCK",
+            Self::Disk => "HOST_CHECK_DISK",
+            Self::Programs => "HOST_CHECK_PROGRAMS",
+            Self::Agent => "HOST_CHECK_AGENT",
+            Self::Container => "HOST_CHECK_CONTAINER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOST_CHECK_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOST_CHECK_KERNEL" => Some(Self::Kernel),
+            "HOST_CHECK_CGROUPS" => Some(Self::Cgroups),
+            "HOST_CHECK_SECURITY" => Some(Self::Security),
+            "HOST_CHECK_FIREWALL" => Some(Self::Firewall),
+            "HOST_CHECK_NETWORK" => Some(Self::Network),
+            "HOST_CHECK_CLOCK" => Some(Self::Clock),
+            "HOST_CHECK_DISK" => Some(Self::Disk),
+            "HOST_CHECK_PROGRAMS" => Some(Self::Programs),
+            "HOST_CHECK_AGENT" => Some(Self::Agent),
+            "HOST_CHECK_CONTAINER" => Some(Self::Container),
+            _ => None,
+        }
+    }
+}
+/// How much a finding matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FindingSeverity {
+    Unspecified = 0,
+    /// The host is healthy, but lacks something optional. Raises no alert.
+    Note = 1,
+    /// Something is impaired or at risk. Raises an alert.
+    Warning = 2,
+    /// Containers or their traffic do not work. Raises an alert and fails the check.
+    Error = 3,
+}
+impl FindingSeverity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FINDING_SEVERITY_UNSPECIFIED",
+            Self::Note => "FINDING_SEVERITY_NOTE",
+            Self::Warning => "FINDING_SEVERITY_WARNING",
+            Self::Error => "FINDING_SEVERITY_ERROR",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FINDING_SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "FINDING_SEVERITY_NOTE" => Some(Self::Note),
+            "FINDING_SEVERITY_WARNING" => Some(Self::Warning),
+            "FINDING_SEVERITY_ERROR" => Some(Self::Error),
+            _ => None,
+        }
+    }
+}
+/// A capability of a host that only some workloads need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HostFeature {
+    Unspecified = 0,
+    /// Memory limits, reservations and statistics.
+    MemoryLimits = 1,
+    /// Limits on swap.
+    SwapLimits = 2,
+    /// CPU limits and weights.
+    CpuLimits = 3,
+    /// Pinning to CPUs and memory nodes.
+    Cpusets = 4,
+    /// Limits on the number of processes.
+    PidsLimits = 5,
+    /// Block I/O limits and weights.
+    IoLimits = 6,
+    /// Pausing containers.
+    Pause = 7,
+    /// Containers with remapped user IDs.
+    UserNamespaces = 8,
+    /// Networks that span nodes.
+    Vxlan = 9,
+    /// Networks with the macvlan driver.
+    Macvlan = 10,
+    /// Networks with the ipvlan driver.
+    Ipvlan = 11,
+    /// IPv6 networks.
+    Ipv6 = 12,
+    /// Encryption of the traffic between nodes.
+    Wireguard = 13,
+    /// Backups and restores.
+    Restic = 14,
+    /// Builds and deploys from Git repositories.
+    Git = 15,
+}
+impl HostFeature {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOST_FEATURE_UNSPECIFIED",
+            Self::MemoryLimits => "HOST_FEATURE_MEMORY_LIMITS",
+            Self::SwapLimits => "HOST_FEATURE_SWAP_LIMITS",
+            Self::CpuLimits => "HOST_FEATURE_CPU_LIMITS",
+            Self::Cpusets => "HOST_FEATURE_CPUSETS",
+            Self::PidsLimits => "HOST_FEATURE_PIDS_LIMITS",
+            Self::IoLimits => "HOST_FEATURE_IO_LIMITS",
+            Self::Pause => "HOST_FEATURE_PAUSE",
+            Self::UserNamespaces => "HOST_FEATURE_USER_NAMESPACES",
+            Self::Vxlan => "HOST_FEATURE_VXLAN",
+            Self::Macvlan => "HOST_FEATURE_MACVLAN",
+            Self::Ipvlan => "HOST_FEATURE_IPVLAN",
+            Self::Ipv6 => "HOST_FEATURE_IPV6",
+            Self::Wireguard => "HOST_FEATURE_WIREGUARD",
+            Self::Restic => "HOST_FEATURE_RESTIC",
+            Self::Git => "HOST_FEATURE_GIT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOST_FEATURE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOST_FEATURE_MEMORY_LIMITS" => Some(Self::MemoryLimits),
+            "HOST_FEATURE_SWAP_LIMITS" => Some(Self::SwapLimits),
+            "HOST_FEATURE_CPU_LIMITS" => Some(Self::CpuLimits),
+            "HOST_FEATURE_CPUSETS" => Some(Self::Cpusets),
+            "HOST_FEATURE_PIDS_LIMITS" => Some(Self::PidsLimits),
+            "HOST_FEATURE_IO_LIMITS" => Some(Self::IoLimits),
+            "HOST_FEATURE_PAUSE" => Some(Self::Pause),
+            "HOST_FEATURE_USER_NAMESPACES" => Some(Self::UserNamespaces),
+            "HOST_FEATURE_VXLAN" => Some(Self::Vxlan),
+            "HOST_FEATURE_MACVLAN" => Some(Self::Macvlan),
+            "HOST_FEATURE_IPVLAN" => Some(Self::Ipvlan),
+            "HOST_FEATURE_IPV6" => Some(Self::Ipv6),
+            "HOST_FEATURE_WIREGUARD" => Some(Self::Wireguard),
+            "HOST_FEATURE_RESTIC" => Some(Self::Restic),
+            "HOST_FEATURE_GIT" => Some(Self::Git),
+            _ => None,
+        }
+    }
+}
 /// A node whose share is missing from a response that covers several nodes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeError {
@@ -7726,6 +7947,69 @@ impl ::prost::Name for NetworkPath {
         "/shoal.v1.NetworkPath".into()
     }
 }
+/// Request for Stats.CheckNodes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckNodesRequest {
+    /// Name or ID of a node. By default, all nodes are checked.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CheckNodesRequest {
+    const NAME: &'static str = "CheckNodesRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckNodesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckNodesRequest".into()
+    }
+}
+/// Response of Stats.CheckNodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckNodesResponse {
+    /// The nodes that were checked, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeCheck>,
+    /// The nodes that could not be checked.
+    #[prost(message, repeated, tag = "2")]
+    pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+}
+impl ::prost::Name for CheckNodesResponse {
+    const NAME: &'static str = "CheckNodesResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckNodesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckNodesResponse".into()
+    }
+}
+/// The result of checking one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeCheck {
+    /// ID of the node.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node.
+    #[prost(string, tag = "2")]
+    pub node_name: ::prost::alloc::string::String,
+    /// The findings, the most severe first. A check without a finding has passed.
+    #[prost(message, repeated, tag = "3")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// The node's clock at the end of the check.
+    #[prost(message, optional, tag = "4")]
+    pub checked_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for NodeCheck {
+    const NAME: &'static str = "NodeCheck";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.NodeCheck".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.NodeCheck".into()
+    }
+}
 /// The outcome of probing a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -7907,6 +8191,21 @@ pub mod stats_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Tests the hosts of nodes, which includes a connection between two temporary containers.
+        pub fn check_nodes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckNodesRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckNodesResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stats/CheckNodes",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -7952,6 +8251,14 @@ pub mod stats_server {
             request: tonic::Request<super::CheckNetworkRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CheckNetworkResponse>,
+            tonic::Status,
+        >;
+        /// Tests the hosts of nodes, which includes a connection between two temporary containers.
+        async fn check_nodes(
+            &self,
+            request: tonic::Request<super::CheckNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckNodesResponse>,
             tonic::Status,
         >;
     }
@@ -8070,6 +8377,13 @@ pub mod stats_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stats/CheckNodes" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_nodes(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -8118,6 +8432,8 @@ crate::grpc::wire_message!(GetRouteTrafficRequest);
 crate::grpc::wire_message!(GetRouteTrafficResponse);
 crate::grpc::wire_message!(CheckNetworkRequest);
 crate::grpc::wire_message!(CheckNetworkResponse);
+crate::grpc::wire_message!(CheckNodesRequest);
+crate::grpc::wire_message!(CheckNodesResponse);
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckLoginRequest {
     #[prost(message, optional, tag = "1")]
@@ -11405,6 +11721,9 @@ pub struct NodeWarnings {
     /// The routes whose requests fail at this node's ingress proxy.
     #[prost(message, repeated, tag = "6")]
     pub failing_routes: ::prost::alloc::vec::Vec<FailingRoute>,
+    /// Problems of the host and the features that it lacks, the most severe first.
+    #[prost(message, repeated, tag = "75")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
 }
 impl ::prost::Name for NodeWarnings {
     const NAME: &'static str = "NodeWarnings";
@@ -15151,6 +15470,9 @@ pub struct GetInfoResponse {
     /// Kernel boot ID. A client with the same boot ID is on the same host.
     #[prost(string, tag = "18")]
     pub boot_id: ::prost::alloc::string::String,
+    /// Problems of the responding node's host, and the features that it lacks.
+    #[prost(message, repeated, tag = "75")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
 }
 impl ::prost::Name for GetInfoResponse {
     const NAME: &'static str = "GetInfoResponse";
