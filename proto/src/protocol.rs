@@ -44,6 +44,8 @@ pub enum Feature {
     OverlayAddresses,
     /// Services record [`crate::v1::ImageLimit`]s.
     ImageLimits,
+    /// Services record [`crate::v1::ImagePlatforms`].
+    ImagePlatforms,
     /// Nodes have [`crate::v1::Finding`]s, which raise alerts.
     HostFindings,
     /// Revisions record whether they add ingress ports.
@@ -73,6 +75,7 @@ impl Feature {
             | Self::CloudMetadataBlocking
             | Self::OverlayAddresses
             | Self::HostFindings
+            | Self::ImagePlatforms
             | Self::NewPorts
             | Self::ClusterBackups
             | Self::ImageLimits => 10,

@@ -6446,6 +6446,26 @@ impl ::prost::Name for ImageLimit {
         "/shoal.v1.ImageLimit".into()
     }
 }
+/// The platforms that an image provides.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImagePlatforms {
+    /// The name exactly as in the spec.
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    /// Empty if the lookup failed, in which case no node is excluded.
+    #[prost(message, repeated, tag = "2")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+}
+impl ::prost::Name for ImagePlatforms {
+    const NAME: &'static str = "ImagePlatforms";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ImagePlatforms".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ImagePlatforms".into()
+    }
+}
 /// A record of how an image entered the cluster, which decides who may read it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageOwner {
@@ -8516,6 +8536,10 @@ pub struct InspectRemoteImageRequest {
     /// Registry credentials; see PullImageRequest.
     #[prost(message, optional, tag = "2")]
     pub registry_auth: ::core::option::Option<RegistryAuth>,
+    /// The origin of a service's image. If it is set and the reference has a digest, this node and its
+    /// peers are tried first, and the registry need not have the image.
+    #[prost(enumeration = "ImageOrigin", optional, tag = "85")]
+    pub origin: ::core::option::Option<i32>,
 }
 impl ::prost::Name for InspectRemoteImageRequest {
     const NAME: &'static str = "InspectRemoteImageRequest";
@@ -13209,6 +13233,10 @@ pub struct Service {
     /// Unset if the service has never been stopped.
     #[prost(message, optional, tag = "22")]
     pub run: ::core::option::Option<RunStatus>,
+    /// The platforms of the images in the service's revisions. The leader looks them up only if the
+    /// nodes have different platforms.
+    #[prost(message, repeated, tag = "85")]
+    pub image_platforms: ::prost::alloc::vec::Vec<ImagePlatforms>,
 }
 impl ::prost::Name for Service {
     const NAME: &'static str = "Service";
