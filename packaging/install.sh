@@ -6,13 +6,15 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=${DESTDIR:-}
 fail() { echo "error: $*" >&2; exit 1; }
 [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "this needs root: sudo $0 $*"
-# Detects a running systemd as sd_booted(3) does.
-with_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ]; }
 umask 022
 files() { (cd "$here/files" && find . -type f | cut -c3-); }
+bin=/$(dirname "$(files | grep 'bin/agent$')")
+# hook NAME: calls a function of hooks.sh, unless the files are for another root.
+hook() { if [ -z "$root" ]; then . "$here/hooks.sh" && "$1"; fi; }
 
 case ${1:-install} in
 install)
+    if [ -e "$bin/agent" ]; then after=after_upgrade; else after=after_install; fi
     files | while read -r file; do
         case $file in etc/*) [ ! -e "$root/$file" ] || continue ;; esac
         mkdir -p "$root/$(dirname "$file")"
@@ -24,21 +26,14 @@ install)
     mkdir -p "$root/etc/shoal/certs.d"
     PATH=$PATH:/usr/sbin:/sbin
     command -v nft >/dev/null || command -v iptables >/dev/null || echo "warning: the agent needs nft or iptables; install one of them"
-    if with_systemd; then
-        systemctl daemon-reload
-        systemctl try-restart shoal || echo "the agent failed to start; see \"journalctl -u shoal\"" >&2
-        echo "installed; start it with: systemctl enable --now shoal"
-    else
-        echo "installed; start it with: agent"
-    fi
+    hook $after
+    echo "installed in $root$bin"
     ;;
 remove)
-    if with_systemd; then systemctl disable --now shoal || true; fi
-    agent=$(files | grep '/bin/agent$')
-    # Stop the containers now, because they cannot be managed without the agent.
-    if [ -z "$root" ] && [ -x "/$agent" ]; then "/$agent" --end-containers || true; fi
+    [ -e "$root$bin/agent" ] || { echo "Shoal is not installed in $root$bin"; exit; }
+    hook before_remove
     files | grep -v '^etc/shoal/' | while read -r file; do rm -f "$root/$file"; done
-    if with_systemd; then systemctl daemon-reload; fi
+    hook after_remove
     echo "removed; /etc/shoal and /var/lib/shoal were kept"
     ;;
 *) fail "usage: $0 [install|remove]" ;;

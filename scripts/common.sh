@@ -259,6 +259,9 @@ need_browser() {
     need /usr/bin/chromium chromium /usr/lib/systemd/user/dbus.socket dbus-x11
 }
 
+# The glibc targets are for nodes. The others have only ctl.
+release_targets=({x86_64,aarch64}-{unknown-linux-gnu,unknown-linux-musl,apple-darwin})
+
 shoal_version() { sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml; }
 
 host_triple() { rustc -vV | sed -n 's/^host: //p'; }

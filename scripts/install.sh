@@ -7,5 +7,5 @@ cd "$(dirname "$0")/.."
 need nft nftables
 rm -rf target/install
 scripts/stage.sh target/install/files
-cp packaging/install.sh target/install/
+cp packaging/{install,hooks}.sh target/install/
 as_root env DESTDIR="${DESTDIR:-}" target/install/install.sh "$@"

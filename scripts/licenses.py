@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the license notices of the third-party code in `agent` and `ctl`.
+"""licenses.py TARGET PROGRAM...: prints the license notices of the programs' third-party code.
 
 deny.toml decides which licenses are allowed. This script collects their texts from the crates.
 """
@@ -22,12 +22,11 @@ def output(*command):
     return subprocess.run(command, cwd=ROOT, check=True, text=True, stdout=subprocess.PIPE).stdout
 
 
-def linked_crates():
-    tree = output("cargo", "tree", "-q", "-p", "shoal-agent", "-p", "shoal-ctl", "--prefix=none",
-                  "--edges=normal,no-proc-macro")
+def linked_crates(target, programs):
+    packages = [f"--package=shoal-{program}" for program in programs]
+    tree = output("cargo", "tree", "-q", *packages, "--target", target, "--prefix=none", "--edges=normal,no-proc-macro")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    host = output("rustc", "--print", "host-tuple").strip()
-    metadata = json.loads(output("cargo", "metadata", "-q", "--format-version=1", "--filter-platform", host))
+    metadata = json.loads(output("cargo", "metadata", "-q", "--format-version=1", "--filter-platform", target))
     return [crate for crate in metadata["packages"]
             if (crate["name"], "v" + crate["version"]) in linked
             and crate["id"] not in metadata["workspace_members"]]
@@ -46,13 +45,25 @@ def notices(crate):
     return [f"Copyright {authors}.\nThe crate has no license file. Its license is reproduced in this document."]
 
 
-def main():
+def toolchain_notices(target):
+    """Yields the names and licenses of the libraries that Zig links into a cross build."""
+    for zig in ROOT.glob("target/cross/zig/lib/python*/site-packages/ziglang"):
+        yield "Zig's compiler runtime https://ziglang.org", zig / "LICENSE"
+        if "linux" in target:
+            yield "LLVM libunwind https://llvm.org", zig / "lib/libunwind/LICENSE.TXT"
+        if "musl" in target:
+            yield "musl https://musl.libc.org", zig / "lib/libc/musl/COPYRIGHT"
+
+
+def main(target, *programs):
     sys.stdout.reconfigure(encoding="utf-8")
     users = defaultdict(set)
-    for crate in linked_crates():
+    for crate in linked_crates(target, programs):
         for text in notices(crate):
             source = crate["repository"] or ""
             users[text].add(f"{crate['name']} {crate['version']} ({crate['license']}) {source}".strip())
+    for name, file in toolchain_notices(target):
+        users[file.read_text("utf-8").strip()].add(name)
     print("Shoal contains the Rust standard library (MIT OR Apache-2.0, copyright The Rust Project\n"
           "Developers) and the following software. The source code is available at the addresses shown.")
     for text, crates in users.items():
@@ -61,4 +72,4 @@ def main():
     print("", RULE, "JavaScript packages in the dashboard", RULE, dashboard, sep="\n")
 
 
-main()
+main(*sys.argv[1:])

@@ -13,7 +13,7 @@ base=$work/debian root=$work/root
 
 need_package_test_root
 say "packing two versions"
-old=$(VERSION=1.0.0 scripts/package.sh | sed -n 's/^==> \(.*\.deb\)/\1/p')
+old=$(VERSION=1.0.0 scripts/package.sh deb)
 # The new version differs only in its control file, so the programs are staged and compressed once.
 new=$work/new.deb control=$(ar t "$old" | grep ^control)
 rm -rf "$work/control"

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../../packaging/install.sh");
+const HOOKS: &str = include_str!("../../../../../packaging/hooks.sh");
 const UNIT: &str = include_str!("../../../../../packaging/shoal.service");
 const CONFIG: &str = include_str!("../../../../../packaging/agent.toml");
 
@@ -90,6 +91,7 @@ impl Installer {
                 0o644,
                 &UNIT.replace("@BIN@", "/usr/local/bin"),
             ),
+            ("hooks.sh", 0o644, HOOKS),
             ("install.sh", 0o755, INSTALL_SCRIPT),
         ] {
             append(path, mode, text.len() as u64, &mut text.as_bytes())?;

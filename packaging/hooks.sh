@@ -1,0 +1,39 @@
+# The steps around installing and removing Shoal's files. The .deb, the .rpm and the archive's
+# install.sh all call these functions, with "set -e". $bin is the directory of the programs.
+
+# Detects a running systemd as sd_booted(3) does.
+with_systemd() { [ -d /run/systemd/system ]; }
+
+# A first installation does not start the agent, because a host must be configured to join a cluster
+# before its agent first runs.
+after_install() {
+    start=agent
+    if with_systemd; then
+        systemctl daemon-reload
+        start="systemctl enable --now shoal"
+    fi
+    echo "shoal: start it with \"$start\"; to join a cluster, see /etc/shoal/agent.toml first"
+}
+
+# An upgrade restarts the agent, and containers keep running.
+after_upgrade() {
+    with_systemd || return 0
+    systemctl daemon-reload
+    systemctl try-restart shoal || echo "shoal: the agent failed to start; see \"journalctl -u shoal\"" >&2
+}
+
+before_remove() {
+    if with_systemd; then systemctl disable --now shoal; fi
+    # Stop the containers now, because they cannot be managed without the agent.
+    "$bin/agent" --end-containers
+}
+
+after_remove() {
+    if with_systemd; then systemctl daemon-reload; fi
+    rm -rf /run/shoal
+}
+
+# Only dpkg has this step. The programs are already gone.
+purge() {
+    rm -rf /var/lib/shoal /etc/shoal
+}
