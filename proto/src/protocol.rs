@@ -14,6 +14,9 @@ pub const OLDEST_DATA_VERSION: u32 = 9;
 pub enum Feature {
     /// A stopping agent reports [`crate::v1::NodeCondition::Restarting`].
     RestartAnnouncements,
+    /// Nodes report [`crate::v1::NodeCondition::HostShutdown`], and their tasks a
+    /// [`crate::v1::HostShutdownStep`].
+    HostShutdowns,
     /// Stacks reserve their former ports and host names, and tokens have port, domain and quota
     /// grants.
     Ownership,
@@ -62,6 +65,7 @@ impl Feature {
         let since = match self {
             Self::RestartAnnouncements => 9,
             Self::Ownership
+            | Self::HostShutdowns
             | Self::RunStates
             | Self::StackRollouts
             | Self::LogRetention

@@ -48,8 +48,17 @@ impl fmt::Display for NodeCondition {
             Self::Unspecified => "unschedulable",
             Self::DiskFull => "disk full",
             Self::RaftLogUnwritable => "Raft log unwritable",
+            Self::HostShutdown => "host shutdown",
             Self::Restarting => "restarting",
         })
+    }
+}
+
+impl crate::v1::TaskStatus {
+    /// Returns whether a shutdown of the task's host is stopping the task, or has stopped it.
+    #[must_use]
+    pub fn is_stopped_by_host(&self) -> bool {
+        self.host_shutdown() != crate::v1::HostShutdownStep::Unspecified
     }
 }
 

@@ -6543,6 +6543,9 @@ pub struct TaskStatus {
     /// For how many seconds a terminated task was running.
     #[prost(uint32, tag = "18")]
     pub run_seconds: u32,
+    /// Set if a shutdown of the task's host is stopping the task, or has stopped it.
+    #[prost(enumeration = "HostShutdownStep", tag = "65")]
+    pub host_shutdown: i32,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -6669,6 +6672,10 @@ pub struct Task {
     /// The service's limits for this task's images. Set only in assignments.
     #[prost(message, repeated, tag = "40")]
     pub image_limits: ::prost::alloc::vec::Vec<ImageLimit>,
+    /// Full names of the services that the task's service depends on, directly or indirectly. A host
+    /// shutdown stops their tasks after this task. Set only in assignments.
+    #[prost(string, repeated, tag = "65")]
+    pub dependencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -6998,6 +7005,38 @@ impl Health {
             "HEALTH_STARTING" => Some(Self::Starting),
             "HEALTH_HEALTHY" => Some(Self::Healthy),
             "HEALTH_UNHEALTHY" => Some(Self::Unhealthy),
+            _ => None,
+        }
+    }
+}
+/// What a node that is shutting down asks the managers to do with a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HostShutdownStep {
+    Unspecified = 0,
+    /// Move the task as in a drain, and stop it when that causes the least downtime.
+    HandOver = 1,
+    /// Stop the task now, because the node cannot wait any longer.
+    Stop = 2,
+}
+impl HostShutdownStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOST_SHUTDOWN_STEP_UNSPECIFIED",
+            Self::HandOver => "HOST_SHUTDOWN_STEP_HAND_OVER",
+            Self::Stop => "HOST_SHUTDOWN_STEP_STOP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOST_SHUTDOWN_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOST_SHUTDOWN_STEP_HAND_OVER" => Some(Self::HandOver),
+            "HOST_SHUTDOWN_STEP_STOP" => Some(Self::Stop),
             _ => None,
         }
     }
@@ -12081,6 +12120,9 @@ pub enum NodeCondition {
     /// The agent has announced that it stops and that its containers keep running. The node gets
     /// more time to reconnect before it is marked down.
     Restarting = 3,
+    /// The host is shutting down and stops its containers. The condition remains while the node is
+    /// down, until the node returns or is overdue.
+    HostShutdown = 65,
 }
 impl NodeCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12093,6 +12135,7 @@ impl NodeCondition {
             Self::DiskFull => "NODE_CONDITION_DISK_FULL",
             Self::RaftLogUnwritable => "NODE_CONDITION_RAFT_LOG_UNWRITABLE",
             Self::Restarting => "NODE_CONDITION_RESTARTING",
+            Self::HostShutdown => "NODE_CONDITION_HOST_SHUTDOWN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12102,6 +12145,7 @@ impl NodeCondition {
             "NODE_CONDITION_DISK_FULL" => Some(Self::DiskFull),
             "NODE_CONDITION_RAFT_LOG_UNWRITABLE" => Some(Self::RaftLogUnwritable),
             "NODE_CONDITION_RESTARTING" => Some(Self::Restarting),
+            "NODE_CONDITION_HOST_SHUTDOWN" => Some(Self::HostShutdown),
             _ => None,
         }
     }
@@ -29092,7 +29136,7 @@ pub struct NodeMembership {
     /// Protocol version of the cluster, which determines the active features.
     #[prost(uint32, tag = "8")]
     pub cluster_protocol: u32,
-    /// Whether the managers have committed the node's restart announcement.
+    /// Whether the managers have committed the node's announcement of a restart or a host shutdown.
     #[prost(bool, tag = "9")]
     pub restarting: bool,
 }

@@ -251,7 +251,7 @@ impl Scan<'_> {
                 "Free space on that node. If it has space, look for disk errors with `dmesg`.",
             ),
             // The announcement hides the state of the disk.
-            NodeCondition::Restarting => {
+            NodeCondition::Restarting | NodeCondition::HostShutdown => {
                 self.keep(DiskFull, node.id);
                 return self.keep(DiskNearlyFull, node.id);
             }

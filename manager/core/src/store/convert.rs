@@ -276,6 +276,7 @@ impl Task {
             first_start: task.first_start,
             untrusted_tag: task.untrusted_tag,
             image_limits: Vec::new(),
+            dependencies: Vec::new(),
             waiting_for: task.waiting_for.clone(),
             generic_resources: task.generic_resources.clone(),
             stop_reason: task.stop_reason.clone(),
