@@ -19,6 +19,12 @@ impl HostCheck {
     }
 
     fn finding(self, severity: FindingSeverity, problem: String, fix: String) -> Finding {
-        Finding { check: self.into(), severity: severity.into(), problem, fix, feature: 0 }
+        Finding {
+            check: self.into(),
+            severity: severity.into(),
+            problem,
+            fix,
+            ..Finding::default()
+        }
     }
 }

@@ -7400,6 +7400,9 @@ pub struct Finding {
     /// The feature that the host lacks because of the problem, if any.
     #[prost(enumeration = "HostFeature", tag = "5")]
     pub feature: i32,
+    /// The incoming ports that a firewall on the host blocks, such as "443/tcp".
+    #[prost(string, repeated, tag = "70")]
+    pub blocked_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Finding {
     const NAME: &'static str = "Finding";
@@ -7948,6 +7951,9 @@ pub struct CheckNetworkResponse {
     /// The nodes that could not be asked to probe.
     #[prost(message, repeated, tag = "2")]
     pub node_errors: ::prost::alloc::vec::Vec<NodeError>,
+    /// Firewall problems that affect containers even if all paths work, each with its node and fix.
+    #[prost(string, repeated, tag = "3")]
+    pub firewall_errors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for CheckNetworkResponse {
     const NAME: &'static str = "CheckNetworkResponse";
@@ -12076,6 +12082,8 @@ pub enum RouteFailure {
     ServerErrors = 6,
     /// The tasks respond with 5xx statuses, but only to methods such as POST, PUT and DELETE.
     WriteErrors = 7,
+    /// The host firewall of every node blocks the route's port. Nodes do not report this value.
+    Blocked = 8,
 }
 impl RouteFailure {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12092,6 +12100,7 @@ impl RouteFailure {
             Self::Timeout => "ROUTE_FAILURE_TIMEOUT",
             Self::ServerErrors => "ROUTE_FAILURE_SERVER_ERRORS",
             Self::WriteErrors => "ROUTE_FAILURE_WRITE_ERRORS",
+            Self::Blocked => "ROUTE_FAILURE_BLOCKED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12105,6 +12114,7 @@ impl RouteFailure {
             "ROUTE_FAILURE_TIMEOUT" => Some(Self::Timeout),
             "ROUTE_FAILURE_SERVER_ERRORS" => Some(Self::ServerErrors),
             "ROUTE_FAILURE_WRITE_ERRORS" => Some(Self::WriteErrors),
+            "ROUTE_FAILURE_BLOCKED" => Some(Self::Blocked),
             _ => None,
         }
     }
