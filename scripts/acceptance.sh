@@ -17,6 +17,8 @@ if ! command -v grpcurl >/dev/null; then
     micromamba create -q -y -p "$PWD/target/grpcurl" --override-channels -c conda-forge grpcurl
 fi
 examples/images/pack.sh target/test-images etcd router
+mkdir -p target/hosts
+as_root scripts/hosts.sh bootstrap
 
 [ $# -gt 0 ] || set -- ""
 scripts/test.sh --ignored "${@/#/acceptance::}"

@@ -197,7 +197,7 @@ impl Drop for Host {
 }
 
 /// A background process on a host, killed on drop.
-pub struct BackgroundProcess(Child);
+pub struct BackgroundProcess(pub(crate) Child);
 
 impl Drop for BackgroundProcess {
     fn drop(&mut self) {
@@ -208,7 +208,7 @@ impl Drop for BackgroundProcess {
 
 /// A virtual switch that connects hosts and can simulate link failures.
 pub struct Switch {
-    name: String,
+    pub(crate) name: String,
 }
 
 impl Switch {

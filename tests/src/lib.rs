@@ -31,6 +31,7 @@ pub mod s3;
 pub mod sim;
 mod socket_relay;
 mod sshd;
+mod system;
 mod teardown;
 pub mod traffic_generator;
 mod tunnel;
@@ -51,6 +52,7 @@ pub use receivers::{HttpReceiver, HttpRequest, Rsyslog};
 pub use registry::Registry;
 pub use socket_relay::Relay;
 pub use sshd::Sshd;
+pub use system::{System, SystemLab};
 pub use teardown::remove_cgroup;
 pub use wait::{timeout_multiplier, until};
 
