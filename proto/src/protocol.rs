@@ -32,6 +32,8 @@ pub enum Feature {
     Archive,
     /// Revisions store env files and mounted files, and tasks merge project files into volumes.
     ProjectFiles,
+    /// Containers accept Docker's `label` options, and mounts have [`crate::v1::Mount::relabel`].
+    SelinuxLabels,
     /// Tokens store their dashboard sessions.
     TokenSessions,
     /// Stacks record the changes made outside their files, and which files omit `replicas`.
@@ -72,6 +74,7 @@ impl Feature {
             | Self::NotifierOptions
             | Self::Archive
             | Self::ProjectFiles
+            | Self::SelinuxLabels
             | Self::TokenSessions
             | Self::StackDrift
             | Self::AlertDetails
