@@ -5373,6 +5373,10 @@ pub struct Mount {
     /// ID of the node that has the source, for a path in a compose project. Bind mounts only.
     #[prost(string, tag = "19")]
     pub node_id: ::prost::alloc::string::String,
+    /// SELinux relabeling of the source: "z" shares it between containers, and "Z" makes it private.
+    /// Only for containers that a `label` security option confines.
+    #[prost(string, tag = "90")]
+    pub relabel: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Mount {
     const NAME: &'static str = "Mount";
