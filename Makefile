@@ -30,8 +30,8 @@ help:
 	@echo "make dashboard     check the dashboard's sources and rebuild its bundle"
 	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"
 	@echo "make picture       render the README's terminal picture from the running demo"
-	@echo "make package       build a .deb, and an archive with an install script for hosts without apt"
-	@echo "make release       build the packages, a client archive, license notices and checksums in target/dist"
+	@echo "make package       build a .deb or .rpm and an archive for this host in target/package"
+	@echo "make release       cross-build all packages and clients into target/dist (ONLY=WORD selects targets)"
 	@echo "make install       install the binaries, man pages, systemd unit and /etc/shoal (PREFIX, DESTDIR)"
 	@echo "make uninstall     remove the installed files and keep the data"
 
@@ -119,7 +119,7 @@ package:
 	@scripts/package.sh
 
 release:
-	@scripts/release.sh
+	@scripts/release.sh $(ONLY)
 
 install:
 	@scripts/install.sh

@@ -104,8 +104,9 @@ add() {
         node add ssh://root@192.0.2.1 "${@:3}" >log 2>&1 || code=$?
     [ $code = "$1" ] && grep -q "$2" log || fail "expected \"$2\": $(cat log)"
 }
-ln new.deb shoal_riscv64.deb
-add 1 "are for riscv64" --package shoal_riscv64.deb
+if [ "$(uname -m)" = x86_64 ]; then foreign=aarch64; else foreign=x86_64; fi
+ln new.deb shoal_$foreign.deb
+add 1 "is for $foreign" --package shoal_$foreign.deb
 nft 'add table ip test; add chain ip test out { type filter hook output priority 0; }; add rule ip test out tcp dport 2377 drop'
 add 1 "cannot reach a manager"
 nft delete table ip test

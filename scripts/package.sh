@@ -50,7 +50,7 @@ Maintainer: the Shoal developers <shoal@localhost>
 Section: admin
 Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
-Depends: libc6 (>= $(required_glibc "$root")), nftables | iptables
+Depends: libc6 (>= $(required_glibc "$root")), nftables (>= 1.0.2) | iptables
 Recommends: restic
 Suggests: wireguard-go
 Description: runs containers on one host or many
@@ -73,7 +73,7 @@ pack_rpm() {
         -D "_rpmdir $work" -D "_rpmfilename $name" -D "_buildhost localhost" \
         -D "_binary_payload w$level.${compressor%ip}dio" \
         -D "shoal_version $package_version" -D "shoal_glibc $(required_glibc "$root")" \
-        -D "shoal_files $root" -D "shoal_hooks $work/hooks" -D "shoal_list $work/list" packaging/shoal.spec
+        -D "shoal_files $root" -D "shoal_hooks $work/hooks" -D "shoal_list $work/list" packaging/shoal.spec >/dev/null
 }
 
 pack_directory() {

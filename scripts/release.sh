@@ -1,32 +1,52 @@
 #!/usr/bin/env bash
-# Builds the release artifacts for this host's architecture in target/dist: the .deb, the archive
-# for other distributions, a client-only archive, license notices, release notes and checksums.
+# release.sh [WORD]...: cross-builds the release into target/dist, with the install script, license
+# notices, release notes and checksums. Words select the Rust targets that contain one of them.
+#   PROFILE            "release-test" builds unoptimized programs, for tests
+#   OUT                output directory, whose earlier release is replaced
+#   SHOAL_RELEASE_URL  where "ctl node add" looks for packages; {version} stands for the version
 cd "$(dirname "$0")/.."
 . scripts/common.sh
 
-version=$(shoal_version)
-notes=docs/releases/$version.md
+export VERSION PROFILE=${PROFILE:-release} OUT=${OUT:-target/dist}
+VERSION=$(shoal_version)
+notes=docs/releases/$VERSION.md
 [ -e "$notes" ] || fail "the release notes are missing; write $notes"
-grep -q "^## $version\b" CHANGELOG.md || fail "CHANGELOG.md has no section for $version"
+grep -q "^## $VERSION\b" CHANGELOG.md || fail "CHANGELOG.md has no section for $VERSION"
+[[ $PROFILE = release || $PROFILE = release-test ]] || fail "unknown profile $PROFILE; valid values: release, release-test"
+for word; do
+    [[ ${release_targets[*]} = *"$word"* ]] || fail "no target contains \"$word\"; the targets are ${release_targets[*]}"
+done
+mapfile -t targets < <(printf '%s\n' "${release_targets[@]}" | grep -F "$(printf '%s\n' "$@")")
+
+[[ ${targets[*]} != *-gnu* ]] || need dpkg-deb dpkg rpmbuild rpm
+scripts/cross.sh "${targets[@]}"
+binaries() { echo "target/cross/build/$1/$PROFILE"; }
+# The programs generate their own man pages, so one build must run on this host.
+host=$(uname -m)-unknown-linux
+if [[ ${targets[*]} = *$host-gnu* ]]; then
+    NATIVE=$(binaries "$host-gnu")
+elif [[ ${targets[*]} = *$host-musl* && ${targets[*]} != *-gnu* ]]; then
+    NATIVE=$(binaries "$host-musl")
+else
+    cargo build -p shoal-agent -p shoal-ctl
+    NATIVE=target/debug
+fi
+export NATIVE
+[ "$("$NATIVE/ctl" --version)" = "ctl $VERSION" ] || fail "the programs are not version $VERSION"
 
 umask 022
-VERSION=$version PROFILE=release scripts/package.sh
-full=shoal-$version-$(uname -m)
-client=shoal-ctl-$version-$(uname -m)
-rm -rf target/dist
-mkdir -p "target/dist/$client"
-cp target/package/{"shoal_${version}_$(dpkg --print-architecture).deb","$full.tar.gz"} target/dist
-cp "$notes" target/dist/RELEASE-NOTES.md
-cd target/dist
+mkdir -p "$OUT"
+rm -f "$OUT"/{SHA256SUMS,shoal[-_]*.{deb,rpm,tar.gz}}
+for target in "${targets[@]}"; do
+    say "packing $target"
+    formats=(client)
+    [[ $target != *-gnu ]] || formats=(deb rpm archive)
+    TARGET=$target BINARIES=$(binaries "$target") scripts/package.sh "${formats[@]}" >/dev/null
+done
+scripts/licenses.py "$host-gnu" agent ctl >"$OUT/THIRD-PARTY-LICENSES.txt"
+cp packaging/get-shoal.sh "$OUT"
+cp "$notes" "$OUT/RELEASE-NOTES.md"
 
-say "packing the client"
-tar -xf "$full.tar.gz" -C "$client" --strip-components=4 --exclude=bin/agent --exclude=man8 \
-    "$full/files/usr/local"
-[ "$("$client/bin/ctl" --version)" = "ctl $version" ] || fail "the packed client is not version $version"
-cp "$client/share/doc/shoal/THIRD-PARTY-LICENSES.txt" .
-tar --owner=0 --group=0 --sort=name -czf "$client.tar.gz" "$client"
-rm -r "$client"
-
-sums=$(sha256sum -- *)
-say "the release is in target/dist"
-tee SHA256SUMS <<<"$sums"
+say "the release is in $OUT"
+cd "$OUT"
+sha256sum shoal[-_]* get-shoal.sh RELEASE-NOTES.md THIRD-PARTY-LICENSES.txt | tee SHA256SUMS

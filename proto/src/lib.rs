@@ -3,6 +3,14 @@
 
 #![allow(clippy::unwrap_used)] // Only for generated protobuf code.
 
+#[cfg(not(all(
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    any(target_os = "linux", target_os = "macos"),
+    target_pointer_width = "64",
+    target_endian = "little"
+)))]
+compile_error!("Shoal supports only x86-64 and arm64, on Linux and (for ctl) macOS");
+
 pub mod api;
 mod grpc;
 pub mod lookup;

@@ -11,6 +11,15 @@
 // Other systems leave out the modules that only the agent needs, but not their helpers.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
 
+// `shoal-proto` has the same check. Cargo may compile either crate first.
+#[cfg(not(all(
+    any(target_arch = "x86_64", target_arch = "aarch64"),
+    any(target_os = "linux", target_os = "macos"),
+    target_pointer_width = "64",
+    target_endian = "little"
+)))]
+compile_error!("Shoal supports only x86-64 and arm64, on Linux and (for ctl) macOS");
+
 pub mod archive;
 pub mod atomic;
 pub mod device;

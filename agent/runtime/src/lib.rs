@@ -6,6 +6,9 @@
 //! recovers the containers of a previous agent. A failure at any step of creation is rolled back
 //! completely.
 
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+compile_error!("the agent needs Linux with glibc; build only the client with `-p shoal-ctl`");
+
 mod launch;
 mod rootfs;
 pub mod security;

@@ -4,9 +4,9 @@
 //! files on its standard output, and only once it knows that it needs them.
 
 mod installer;
+mod release;
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
@@ -19,12 +19,14 @@ use shoal_proto::v1::{
 use shoal_rpc::client::SshTarget;
 use tonic::Code;
 
-use self::installer::Installer;
+use self::installer::{Installer, Package};
 use super::Role;
 use crate::client::Client;
 use crate::ui::output;
 
 const HOST_SCRIPT: &str = include_str!("add/host.sh");
+/// The install script, whose functions the host script calls.
+const INSTALL_SCRIPT: &str = include_str!("../../../../packaging/get-shoal.sh");
 /// Runs its arguments as root.
 const AS_ROOT: &str = r#"[ "$(id -u)" != 0 ] || exec "$@"
 sudo -n true 2>/dev/null || { echo "error log in as root, or as a user who can use sudo without a password"; exit 1; }
@@ -38,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ctl node add ssh://root@192.0.2.11
-  ctl node add ssh://admin@node-3 --role manager --package shoal_0.1.0_arm64.deb")]
+  ctl node add ssh://admin@node-3 --role manager --package target/dist")]
 pub(crate) struct Add {
     /// The new host. The user must be root, or be able to use sudo without a password
     #[arg(value_name = "ssh://[USER@]HOST[:PORT]")]
@@ -52,9 +54,9 @@ pub(crate) struct Add {
     /// Address at which other nodes reach the host [default: its outbound source address]
     #[arg(long, value_name = "ADDR[:PORT]")]
     advertise: Option<String>,
-    /// Install this .deb or .tar.gz [default: this ctl and the agent in the same directory]
-    #[arg(long, value_name = "FILE")]
-    package: Option<PathBuf>,
+    /// Install this .deb, .rpm or .tar.gz, or choose one for the host from a release's directory or URL [default: the published release, or this ctl and the agent next to it]
+    #[arg(long, value_name = "FILE|DIR|URL", env = "SHOAL_DOWNLOAD_URL", hide_env_values = true)]
+    package: Option<String>,
 }
 
 pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCode> {
@@ -73,16 +75,12 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
             settings += &format!("\n{key} = {}", serde_json::to_string(value)?);
         }
     }
-    let parameters: [&str; 6] = [
-        &cluster.cluster_id,
-        &cluster.version,
-        installer.format(),
-        installer.architecture(),
-        &join.addresses.join(" "),
-        &settings,
-    ];
+    let parameters: [&str; 4] =
+        [&cluster.cluster_id, &cluster.version, &join.addresses.join(" "), &settings];
     let id = tokio::task::block_in_place(|| {
-        run_script(&args.target, &parameters, &join.token, &installer)
+        run_script(&args.target, &parameters, &join.token, |host| {
+            installer.choose(&cluster.version, host)
+        })
     })
     .with_context(|| format!("cannot add {}", args.target.host()))?;
 
@@ -131,10 +129,12 @@ fn run_script(
     target: &SshTarget,
     parameters: &[&str],
     token: &str,
-    installer: &Installer,
+    choose_package: impl Fn(&str) -> anyhow::Result<Package>,
 ) -> anyhow::Result<String> {
+    let functions = INSTALL_SCRIPT.split_once("\nmain() {").context("invalid install script")?.0;
+    let script = [functions, HOST_SCRIPT].concat();
     let words =
-        [&["sh", "-c", AS_ROOT, "sh", "bash", "-c", HOST_SCRIPT, "shoal-node-add"], parameters]
+        [&["sh", "-c", AS_ROOT, "sh", "bash", "-c", script.as_str(), "shoal-node-add"], parameters]
             .concat();
     let mut command = target.command(&["-o", "ServerAliveInterval=15"], &words);
     let mut ssh =
@@ -144,8 +144,14 @@ fn run_script(
     for line in BufReader::new(replies).lines() {
         match (line?.split_once(' '), &mut input) {
             (Some(("send", "token")), Some(input)) => sent = writeln!(input, "{token}"),
-            (Some(("send", "files")), Some(pipe)) => {
-                sent = installer.write(pipe);
+            (Some(("package", host)), Some(pipe)) => {
+                match choose_package(host) {
+                    Ok(Package { extension, content }) => {
+                        sent =
+                            writeln!(pipe, "{extension}").and_then(|()| pipe.write_all(&content));
+                    }
+                    Err(error) => outcome = Some(Err(error)),
+                }
                 input = None;
             }
             (Some(("step", text)), _) => output::note(format!("{}: {text}", target.host())),

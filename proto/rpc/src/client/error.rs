@@ -4,6 +4,13 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
+const NOT_RUNNING_REMEDY: &str = if cfg!(all(target_os = "linux", target_env = "gnu")) {
+    "is it running? start it with \"agent\" as root, or \"systemctl start shoal\""
+} else {
+    // The builds for other targets come without an agent.
+    "to manage a remote cluster, use \"ctl -H ssh://USER@MANAGER\" or \"ctl context create\""
+};
+
 /// Failure to connect to an agent. Messages include their cause, because they also become gRPC
 /// statuses.
 #[derive(Debug, thiserror::Error)]
@@ -14,10 +21,7 @@ pub enum ConnectError {
          https://HOST:PORT"
     )]
     InvalidHost { host: String },
-    #[error(
-        "cannot connect to the agent at {host}; is it running? start it with \"agent\" as root, \
-         or \"systemctl start shoal\""
-    )]
+    #[error("cannot connect to the agent at {host}; {}", NOT_RUNNING_REMEDY)]
     NotRunning { host: String },
     #[error(
         "permission denied while connecting to {host}; run as root or join the socket's group \

@@ -1,14 +1,14 @@
 #!/bin/bash
 # Checks a host, installs Shoal and joins a cluster. "ctl node add" runs it as root over SSH, and
-# reads lines that start with "step", "send", "node" or "error" from its standard output.
+# reads lines that start with "step", "send", "package", "node" or "error" from its standard output.
+# The functions of packaging/get-shoal.sh precede this file.
 set -eu
-cluster=$1 version=$2 format=$3 architecture=$4 managers=$5 settings=$6
+cluster=$1 version=$2 managers=$3 settings=$4
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive
 config=/etc/shoal/agent.toml work= is_joining=
 
 step() { echo "step $*"; }
 fail() { echo "error $*"; exit 1; }
-has() { command -v "$1" >/dev/null; }
 # quietly COMMAND: shows the output of the command only if it fails.
 quietly() {
     local output
@@ -29,7 +29,6 @@ check_host() {
     local kernel manager host is_reachable=
     kernel=$(uname -r)
     printf '5.12\n%s\n' "$kernel" | sort -CV || fail "the host runs Linux $kernel, but Shoal needs 5.12 or later"
-    has nft || has iptables || has apt-get || fail "install nftables on the host first"
     # 0949 is port 2377 in hexadecimal.
     ! grep -Eqs '^ *[0-9]+: [0-9A-F]+:0949 ' /proc/net/udp /proc/net/udp6 || ls /sys/class/net | grep -q '^shoal' ||
         fail "another program uses UDP port 2377, which the overlay network needs"
@@ -47,33 +46,35 @@ check_host() {
 }
 
 install_shoal() {
-    local found
-    [ -n "$format" ] || fail "the host lacks Shoal $version, and there is no agent next to ctl; use --package FILE"
-    [ "${architecture:-$(uname -m)}" = "$(uname -m)" ] ||
-        fail "the host is $(uname -m), but the files to install are for $architecture; use --package FILE"
-    [ "$format" != deb ] || has dpkg || fail "the host has no dpkg; use the .tar.gz package"
+    local format package found
+    detect_machine
+    check_libc
+    echo "package $machine $(package_format)"
+    # If ctl has no package, it closes the input and reports the reason itself.
+    read -r format || exit 1
     step "installing Shoal $version"
     # /tmp may not permit execution.
     work=$(mktemp -d /var/lib/shoal-install.XXXXXX)
-    echo "send files"
-    cat >"$work/shoal.$format"
-    if [ "$format" = deb ]; then
-        quietly dpkg-deb -x "$work/shoal.deb" "$work/files"
+    package=$work/shoal.$format
+    cat >"$package"
+    check_format "${format/%tar/tar.gz}"
+    if [ "$format" = rpm ]; then
+        # rpm itself checks the architecture and glibc.
+        found=$(rpm -qp --qf 'agent %{VERSION}' "$package") || fail "the package is not a valid .rpm file"
     else
-        quietly tar -C "$work" --no-same-owner --strip-components=1 -xf "$work/shoal.$format"
+        if [ "$format" = deb ]; then quietly dpkg-deb -x "$package" "$package.d"; else quietly unpack "$package"; fi
+        found=$("$(find "$package.d" -path '*/bin/agent')" --version) ||
+            fail "the agent does not run on this host; use --package with a build for its architecture and glibc"
     fi
-    found=$("$(find "$work/files" -path '*/bin/agent')" --version) ||
-        fail "the agent does not run on this host; use --package with a build for its architecture and glibc"
-    [ "$found" = "agent $version" ] || fail "the cluster runs version $version, but the files to install have $found"
+    [ "${found//\~/-}" = "agent $version" ] || fail "the cluster runs version $version, but the files to install have $found"
     install_firewall
-    if [ "$format" = deb ]; then quietly dpkg --force-confold -i "$work/shoal.deb"; else quietly "$work/install.sh"; fi
+    quietly install_package "$package"
 }
 
 install_firewall() {
-    if has nft || has iptables; then return; fi
-    step "installing nftables"
-    quietly apt-get update
-    quietly apt-get install -y -o DPkg::Lock::Timeout=120 --no-install-recommends nftables
+    if has_firewall_tool; then return; fi
+    step "installing nftables or iptables"
+    quietly install_firewall_tool
 }
 
 start_agent() {

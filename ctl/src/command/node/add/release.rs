@@ -1,0 +1,171 @@
+//! Finds the package for a host among the files of `make release`, and verifies its checksum.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::process::Command;
+use std::{fmt, fs};
+
+use anyhow::{Context, bail, ensure};
+use sha2::{Digest, Sha256};
+
+const CHECKSUMS: &str = "SHA256SUMS";
+
+/// Architectures, as `uname -m` and as Debian name them.
+pub(super) const ARCHITECTURES: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
+
+/// A package format.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Format {
+    Deb,
+    Rpm,
+    Archive,
+}
+
+impl Format {
+    /// Recognizes a file name or an extension.
+    pub(super) fn of(name: &str) -> Option<Self> {
+        [Self::Deb, Self::Rpm, Self::Archive]
+            .into_iter()
+            .find(|one| name.ends_with(one.extension()))
+    }
+
+    pub(super) fn extension(self) -> &'static str {
+        match self {
+            Self::Deb => "deb",
+            Self::Rpm => "rpm",
+            Self::Archive => "tar.gz",
+        }
+    }
+}
+
+/// The package that a host needs. It displays as the file name that `scripts/package.sh` uses.
+#[derive(Clone, Copy)]
+pub(super) struct PackageName<'a> {
+    pub(super) version: &'a str,
+    /// The architecture, as `uname -m` prints it.
+    pub(super) machine: &'a str,
+    pub(super) format: Format,
+}
+
+impl fmt::Display for PackageName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { version, machine, format } = *self;
+        match format {
+            Format::Deb => {
+                let names = ARCHITECTURES.iter().find(|names| names.0 == machine);
+                write!(f, "shoal_{version}_{}.deb", names.map_or(machine, |names| names.1))
+            }
+            Format::Rpm => write!(f, "shoal-{version}-1.{machine}.rpm"),
+            Format::Archive => write!(f, "shoal-{version}-{machine}.tar.gz"),
+        }
+    }
+}
+
+/// The location of a release's files.
+pub(super) enum Release {
+    Directory(PathBuf),
+    Url(String),
+}
+
+impl Release {
+    /// Returns the wanted package, or the archive if the release lacks that format.
+    pub(super) fn fetch(&self, wanted: PackageName<'_>) -> anyhow::Result<(Format, Vec<u8>)> {
+        let checksums = match self {
+            // `make package` writes no checksums.
+            Self::Directory(dir) if !dir.join(CHECKSUMS).exists() => None,
+            _ => Some(String::from_utf8_lossy(&self.read(CHECKSUMS)?).into_owned()),
+        };
+        for format in [wanted.format, Format::Archive] {
+            let name = PackageName { format, ..wanted }.to_string();
+            let expected = checksums.as_deref().and_then(|list| checksum_of(&name, list));
+            let exists = match self {
+                Self::Directory(dir) => dir.join(&name).exists(),
+                Self::Url(_) => expected.is_some(),
+            };
+            if exists {
+                let content = self.read(&name)?;
+                ensure!(
+                    checksums.is_none()
+                        || expected == Some(format!("{:x}", Sha256::digest(&content)).as_str()),
+                    "the checksum of {name} does not match {CHECKSUMS}; nothing was installed"
+                );
+                return Ok((format, content));
+            }
+        }
+        bail!("the host needs {wanted}, which is not in {self}")
+    }
+
+    fn read(&self, name: &str) -> anyhow::Result<Vec<u8>> {
+        match self {
+            Self::Directory(dir) => fs::read(dir.join(name)).map_err(anyhow::Error::from),
+            Self::Url(url) => download(&format!("{}/{name}", url.trim_end_matches('/'))),
+        }
+        .with_context(|| format!("cannot read {name} from {self}"))
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(dir) => write!(f, "{}", dir.display()),
+            Self::Url(url) => f.write_str(url),
+        }
+    }
+}
+
+/// Looks up a file in the output of sha256sum(1).
+fn checksum_of<'a>(name: &str, list: &'a str) -> Option<&'a str> {
+    let mut entries = list.lines().filter_map(|line| line.split_once(' '));
+    entries.find(|(_, file)| file.get(1..) == Some(name)).map(|(sum, _)| sum)
+}
+
+/// Downloads with curl or wget, which know the user's proxy and certificate settings.
+fn download(url: &str) -> anyhow::Result<Vec<u8>> {
+    let redirects = if url.starts_with("https:") { "=https" } else { "=http,https" };
+    let curl = ["-fsSL", "--connect-timeout", "20", "--proto-redir", redirects];
+    for (program, options) in [("curl", &curl[..]), ("wget", &["-q", "-O", "-"][..])] {
+        let output = match Command::new(program).args(options).arg(url).output() {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            output => output.with_context(|| format!("cannot run {program}"))?,
+        };
+        match String::from_utf8_lossy(&output.stderr).trim() {
+            _ if output.status.success() => return Ok(output.stdout),
+            "" => bail!("{program} failed ({})", output.status),
+            message => bail!("{message}"),
+        }
+    }
+    bail!("install curl or wget, or download the release and use --package DIR")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn package_matches_the_host_and_its_checksum() {
+        let dir = tempfile::tempdir().unwrap();
+        let names =
+            ["shoal_1.0.0_arm64.deb", "shoal-1.0.0-1.x86_64.rpm", "shoal-1.0.0-aarch64.tar.gz"];
+        for name in names {
+            fs::write(dir.path().join(name), name).unwrap();
+        }
+        let fetch = |machine, format| {
+            let release = Release::Directory(dir.path().to_owned());
+            match release.fetch(PackageName { version: "1.0.0", machine, format }) {
+                Ok((_, content)) => String::from_utf8(content).unwrap(),
+                Err(error) => error.to_string(),
+            }
+        };
+        assert_eq!(fetch("aarch64", Format::Deb), names[0]);
+        assert_eq!(fetch("x86_64", Format::Rpm), names[1]);
+        assert_eq!(fetch("aarch64", Format::Rpm), names[2]);
+        assert!(fetch("x86_64", Format::Deb).contains("needs shoal_1.0.0_amd64.deb"));
+
+        let sum = Sha256::digest(names[0]);
+        let list = format!("{sum:x}  {}\n{sum:x}  {}\n", names[0], names[1]);
+        fs::write(dir.path().join(CHECKSUMS), list).unwrap();
+        assert_eq!(fetch("aarch64", Format::Deb), names[0]);
+        assert!(fetch("x86_64", Format::Rpm).contains("does not match"));
+        assert!(fetch("aarch64", Format::Archive).contains("does not match"));
+    }
+}

@@ -1,0 +1,202 @@
+#!/bin/sh
+# Downloads a Shoal release, verifies its checksum and installs it. Runs on Linux, also with only
+# BusyBox, and on macOS. "ctl node add" runs the functions of this file on a new host.
+set -eu
+
+usage() {
+    cat <<'USAGE'
+Usage: get-shoal.sh [--client [--prefix DIR]] [--format deb|rpm|tar.gz] LOCATION
+
+Install or upgrade Shoal. LOCATION is the URL or directory that contains a release's
+SHA256SUMS and packages. It defaults to $SHOAL_DOWNLOAD_URL.
+
+  --client         Install only ctl. This is the default on macOS
+  --prefix DIR     Install ctl in DIR/bin [default: /usr/local for root, otherwise ~/.local]
+  --format FORMAT  Package format for a node [default: the installed one, or the distribution's]
+USAGE
+}
+
+fail() { echo "error: $*" >&2; exit 1; }
+has() { command -v "$1" >/dev/null; }
+
+# Sets $machine to the architecture as the release names it.
+detect_machine() {
+    case $(uname -m) in
+    x86_64 | amd64) machine=x86_64 ;;
+    aarch64 | arm64) machine=aarch64 ;;
+    *) fail "the host is $(uname -m), but Shoal supports only x86-64 and arm64" ;;
+    esac
+}
+
+# Fails unless the release's agent can run on this host.
+check_libc() {
+    libc=$(getconf GNU_LIBC_VERSION 2>/dev/null) || fail "the agent needs glibc, which the host lacks; it can only be a client (get-shoal.sh --client)"
+    [ "$(echo "$libc" | cut -d. -f2)" -ge 28 ] || fail "the host has $libc, but the agent needs 2.28 or later"
+    # Raspberry Pi OS can run a 32-bit system on a 64-bit kernel.
+    [ "$(getconf LONG_BIT)" = 64 ] || fail "the host runs a 32-bit system, but the agent needs a 64-bit one"
+}
+
+# Prints the format from which Shoal was installed, if any.
+installed_format() {
+    if [ -e /usr/local/bin/agent ] && [ -e /etc/systemd/system/shoal.service ]; then echo tar.gz
+    elif dpkg -L shoal 2>/dev/null | grep -x /usr/bin/agent >/dev/null; then echo deb
+    elif [ -e /usr/bin/agent ] && rpm -q shoal >/dev/null 2>&1; then echo rpm
+    fi
+}
+
+# Prints the package format for this host. Having dpkg or rpm is not enough: many distributions
+# offer both.
+package_format() {
+    installed_format | grep . && return
+    # Image-based systems, such as Fedora CoreOS, have a read-only /usr.
+    [ -r /etc/os-release ] && [ -w /usr/bin ] || { echo tar.gz; return; }
+    # shellcheck disable=SC1091
+    case $(. /etc/os-release && echo " ${ID:-} ${ID_LIKE:-} ") in
+    *" debian "* | *" ubuntu "*) echo deb ;;
+    *" rhel "* | *" fedora "* | *" centos "* | *" suse "*) echo rpm ;;
+    *) echo tar.gz ;;
+    esac
+}
+
+# check_format FORMAT: fails if the host cannot install the format, or would end up with two copies.
+check_format() {
+    case $1 in
+    deb) has dpkg || fail "the host has no dpkg; use the .$(package_format) package" ;;
+    rpm) has rpm || fail "the host has no rpm; use the .$(package_format) package" ;;
+    tar.gz) has tar || fail "the host has no tar; install it first" ;;
+    *) fail "unknown format $1; valid values: deb, rpm, tar.gz" ;;
+    esac
+    case $(installed_format) in
+    "" | "$1") ;;
+    *) fail "the host has Shoal from a .$(installed_format) package; use the same format, or uninstall it first" ;;
+    esac
+}
+
+# The agent needs iptables, or nft 1.0.2 or later.
+has_firewall_tool() { has iptables || nft --version 2>/dev/null | grep -Evq ' v(0\.|1\.0\.[01] )'; }
+
+install_firewall_tool() {
+    for tool in nftables iptables; do
+        if has_firewall_tool; then return; fi
+        if has apt-get; then
+            apt-get update -q &&
+                DEBIAN_FRONTEND=noninteractive apt-get install -y -q -o DPkg::Lock::Timeout=120 --no-install-recommends $tool
+        elif has dnf; then dnf install -y -q $tool
+        else has zypper && zypper --non-interactive --quiet install $tool
+        fi || fail "cannot install $tool; install it on the host first"
+    done
+}
+
+# unpack ARCHIVE: unpacks an archive's top directory as ARCHIVE.d.
+unpack() { mkdir -p "$1.d" && tar -C "$1.d" --strip-components=1 -xof "$1"; }
+
+# install_package FILE: installs or upgrades a node, and keeps its configuration.
+install_package() {
+    case $1 in
+    *.deb) dpkg --force-confold -i "$1" ;;
+    *.rpm) rpm -U --replacepkgs --oldpackage "$1" ;;
+    *) unpack "$1" && sh "$1.d/install.sh" ;;
+    esac
+}
+
+# install_client FILE: installs ctl, its man pages and its shell completions under $prefix.
+install_client() {
+    unpack "$1"
+    mkdir -p "$prefix/bin" && [ -w "$prefix/bin" ] || fail "cannot write to $prefix/bin; use sudo or --prefix DIR"
+    mkdir -p "$prefix/share"
+    cp -R "$1.d/share/." "$prefix/share/"
+    # A running program cannot be overwritten, and macOS caches signatures by inode.
+    cp "$1.d/bin/ctl" "$prefix/bin/ctl.new"
+    mv -f "$prefix/bin/ctl.new" "$prefix/bin/ctl"
+    echo "installed $prefix/bin/ctl"
+    case :$PATH: in *:"$prefix/bin":*) ;; *) echo "add $prefix/bin to your PATH" ;; esac
+}
+
+# download NAME: copies a file of the release into $work.
+download() {
+    case $location in
+    http://* | https://*)
+        if has curl; then curl -fsSL --connect-timeout 20 --proto-redir "=https,${location%%:*}" -o "$work/$1" "$location/$1"
+        elif has wget; then wget -q -O "$work/$1" "$location/$1"
+        else fail "install curl or wget first"
+        fi
+        ;;
+    *) cp "${location#file://}/$1" "$work/$1" ;;
+    esac || fail "cannot download $location/$1"
+}
+
+# download_verified PREFIX SUFFIX: downloads the file with a version between both, and sets $name.
+download_verified() {
+    download SHA256SUMS
+    entry=$(sed -n "s/^\([0-9a-f]\{64\}\) [ *]\($1[0-9][0-9A-Za-z.+-]*$2\)\$/\1 \2/p" "$work/SHA256SUMS")
+    name=${entry#* }
+    case $name in
+    "") fail "$location/SHA256SUMS lists no $1VERSION$2" ;;
+    *" "*) fail "$location/SHA256SUMS lists several versions; use the location of one release" ;;
+    esac
+    echo "downloading $name"
+    download "$name"
+    if has sha256sum; then sum=$(sha256sum <"$work/$name")
+    elif has shasum; then sum=$(shasum -a 256 <"$work/$name")
+    else fail "cannot verify $name; install sha256sum first"
+    fi
+    [ "${sum%% *}" = "${entry%% *}" ] || fail "the checksum of $name does not match SHA256SUMS; nothing was installed"
+}
+
+main() {
+    location='' is_client='' prefix='' format=''
+    while [ $# != 0 ]; do
+        case $1 in
+        --client) is_client=1 ;;
+        --prefix=*) prefix=${1#*=} ;;
+        --format=*) format=${1#*=} ;;
+        --prefix | --format)
+            [ $# -gt 1 ] || fail "$1 needs a value"
+            if [ "$1" = --prefix ]; then prefix=$2; else format=$2; fi
+            shift
+            ;;
+        -h | --help) usage; exit ;;
+        -*) fail "unknown option $1; see --help" ;;
+        *) [ -z "$location" ] || fail "expected one location; see --help"; location=$1 ;;
+        esac
+        shift
+    done
+    location=${location:-${SHOAL_DOWNLOAD_URL:-}}
+    [ -n "$location" ] || { usage >&2; exit 2; }
+    location=${location%/}
+    case $(uname -s) in
+    Linux) system=linux ;;
+    Darwin) system=macos is_client=1 ;;
+    *) fail "the host runs $(uname -s), but Shoal supports only Linux and macOS; on Windows, use WSL" ;;
+    esac
+    detect_machine
+    umask 022
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
+
+    if [ -n "$is_client" ]; then
+        [ -z "$format" ] || fail "--format does not apply to a client"
+        if [ "$(id -u)" = 0 ]; then prefix=${prefix:-/usr/local}; else prefix=${prefix:-$HOME/.local}; fi
+        download_verified shoal-ctl- "-$system-$machine.tar.gz"
+        install_client "$work/$name"
+        return
+    fi
+    [ -z "$prefix" ] || fail "--prefix needs --client"
+    [ "$(id -u)" = 0 ] || fail "installing a node needs root; use sudo, or --client for only ctl"
+    PATH=$PATH:/usr/sbin:/sbin
+    check_libc
+    format=${format:-$(package_format)}
+    check_format "$format"
+    case $format:$machine in
+    deb:x86_64) download_verified shoal_ _amd64.deb ;;
+    deb:*) download_verified shoal_ _arm64.deb ;;
+    rpm:*) download_verified shoal- "-1.$machine.rpm" ;;
+    *) download_verified shoal- "-$machine.tar.gz" ;;
+    esac
+    install_firewall_tool
+    install_package "$work/$name"
+}
+
+# Nothing runs before this line, so a truncated download of this script has no effect.
+main "$@"
