@@ -3,6 +3,8 @@
 
 mod device;
 mod limits;
+mod reservation;
+mod service;
 mod tree;
 mod usage;
 
@@ -19,6 +21,7 @@ use shoal_files::{MountEntry, MountTable};
 pub(crate) use tree::kill;
 
 use crate::error::RuntimeError;
+pub use service::{detach_from_service, service_cgroup};
 pub use usage::{DeviceUsage, Usage};
 
 /// The host's cgroup setup.
@@ -177,11 +180,18 @@ impl Cgroups {
         names
     }
 
-    /// Removes the parent cgroup if it is empty.
+    /// Makes the memory reservations of containers that were started by 0.1.0 effective.
+    pub(crate) fn adopt_reservations(&self) -> Result<(), RuntimeError> {
+        let mut unified = self.hierarchies.iter().filter(|hierarchy| hierarchy.v2);
+        unified.try_for_each(|one| reservation::cover_children(&one.mount.join(&self.parent), 0))
+    }
+
+    /// Removes the parent cgroup and the cgroup of detached shims, if they are empty.
     pub(crate) fn remove_parent(&self) {
         for hierarchy in &self.hierarchies {
             // The cgroup may be missing or still in use.
             let _ = fs::remove_dir(hierarchy.mount.join(&self.parent));
+            let _ = fs::remove_dir(hierarchy.mount.join(service::DETACHED));
         }
     }
 }
@@ -387,6 +397,9 @@ impl Group {
         let deadline = Instant::now() + BUSY_TIMEOUT;
         let mut pause = Duration::from_millis(1);
         for (hierarchy, path) in &self.paths {
+            if hierarchy.v2 {
+                reservation::release(&hierarchy.mount, path);
+            }
             loop {
                 match tree::remove(path) {
                     Ok(()) => break,

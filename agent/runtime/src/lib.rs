@@ -36,7 +36,7 @@ mod sys;
 
 pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
-pub use cgroup::{CgroupMode, DeviceUsage, Usage};
+pub use cgroup::{CgroupMode, DeviceUsage, Usage, detach_from_service, service_cgroup};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{
     AppArmor, ContainerState, CreateRequest, Created, LogConfig, Namespace, NamespaceFile,

@@ -102,6 +102,7 @@ impl Runtime {
             copies: ActiveCopies::default(),
             config,
         };
+        shared.cgroups.adopt_reservations()?;
         Ok(Self { shared: Arc::new(shared) })
     }
 

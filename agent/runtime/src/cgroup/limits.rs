@@ -171,7 +171,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             }
         }
         if let Some(reservation) = memory.reservation() {
-            write(path, "memory.low", reservation)?;
+            super::reservation::set(&hierarchy.mount, path, reservation)?;
         }
     }
     // As in Docker, settings without a v2 equivalent only cause a warning.
