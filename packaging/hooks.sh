@@ -35,5 +35,8 @@ after_remove() {
 
 # Only dpkg has this step. The programs are already gone.
 purge() {
-    rm -rf /var/lib/shoal /etc/shoal
+    # This includes the records of initialized data directories.
+    rm -rf /etc/shoal /var/lib/.shoal.initialized
+    # A mount point can be emptied, but not deleted.
+    rm -rf /var/lib/shoal 2>/dev/null || find /var/lib/shoal ! -type d -delete
 }

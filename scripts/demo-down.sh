@@ -19,5 +19,6 @@ if [ -n "$pid" ] && as_root grep -qz "^$dir/data" "/proc/$pid/cmdline" 2>/dev/nu
 fi
 say "stopping the containers"
 as_root "$agent" --data-dir "$dir/data" --run-dir "$dir/run" --end-containers
+as_root "$agent" --data-dir "$dir/data" --forget-data-dir
 as_root rm -rf "$dir"
 say "demo removed"

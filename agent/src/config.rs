@@ -185,6 +185,19 @@ pub(crate) struct Arguments {
     #[arg(long)]
     pub(crate) end_containers: bool,
 
+    /// Delete the record that the data directory was initialized, and exit. The next start then
+    /// accepts an empty directory and creates a new node. No data is deleted
+    #[arg(long, conflicts_with_all = ["end_containers", "restore"])]
+    pub(crate) forget_data_dir: bool,
+
+    /// Wait for the mounts of the data directory, check that its data is there, and exit
+    #[arg(long, hide = true)]
+    pub(crate) wait_for_data_dir: bool,
+
+    /// Move the processes that outlive the agent out of its unit's cgroup (for ExecStopPost=)
+    #[arg(long, hide = true)]
+    pub(crate) detach_shims: bool,
+
     /// Print the manual page
     #[arg(long, hide = true)]
     pub(crate) manual: bool,
@@ -265,6 +278,8 @@ pub(crate) struct Registry {
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) data_dir: PathBuf,
+    /// Whether `data_dir` is the default or comes from the default configuration file.
+    pub(crate) is_host_data_dir: bool,
     pub(crate) run_dir: PathBuf,
     pub(crate) name: Option<String>,
     pub(crate) listen: SocketAddr,
@@ -324,10 +339,13 @@ impl Arguments {
             false => self.generic_resources,
         };
         let labels = if self.labels.is_empty() { file.labels } else { self.labels };
-        let data_dir = self.data_dir.or(file.data_dir);
+        let is_from_default_file = self.data_dir.is_none()
+            && self.config.as_deref().is_none_or(|path| path == Path::new(DEFAULT_FILE));
+        let data_dir = self.data_dir.or(file.data_dir).unwrap_or_else(|| DEFAULT_DATA_DIR.into());
         let run_dir = self.run_dir.or(file.run_dir);
         Ok(Config {
-            data_dir: absolute(data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into()))?,
+            is_host_data_dir: is_from_default_file || data_dir == Path::new(DEFAULT_DATA_DIR),
+            data_dir: absolute(data_dir)?,
             run_dir: absolute(run_dir.unwrap_or_else(|| DEFAULT_RUN_DIR.into()))?,
             name: self.name.or(file.name),
             listen: listen.unwrap_or(DEFAULT_LISTEN),

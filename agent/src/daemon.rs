@@ -56,14 +56,15 @@ pub(crate) enum Exit {
 }
 
 pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
-    check_root()?;
+    wait_for_data_dir(&config).await?;
     // Check before locking, which writes to the directory.
     data_version::check(&config.data_dir)?;
     host::raise_sysctl_limits();
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let _data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
+    host::data_watch::spawn(&config.data_dir, &data)?;
     data_version::migrate(&config.data_dir)?;
 
     membership::check(&config)?;
@@ -73,6 +74,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let advertised = address::advertise(&config, listen);
     let address = advertised.borrow().clone();
     let identity = membership::establish(&config, &address).await?;
+    host::data_record::save(&config);
     // Until here a signal ends the process, so that Ctrl-C works at the token prompt.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -370,11 +372,14 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
 
 /// Kills all containers on this host and removes their networking, for uninstalling Shoal.
 pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
-    if !config.data_dir.exists() {
+    // Containers outlive a data directory that was unmounted or deleted.
+    let is_lost = host::data_record::verify(config).is_err();
+    if !is_lost && !config.data_dir.exists() {
         return Ok(());
     }
     check_root()?;
-    let _data = dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir")?;
+    let lock_data = || dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir");
+    let _data = (!is_lost).then(lock_data).transpose()?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
     let containers = runtime.list()?;
@@ -387,6 +392,13 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     result.into_iter().collect::<Result<(), _>>()?;
     network?;
     payloads
+}
+
+/// Waits for the mounts of the data directory, and fails if data that it once held is missing.
+pub(crate) async fn wait_for_data_dir(config: &Config) -> anyhow::Result<()> {
+    check_root()?;
+    host::data_mounts::wait(config).await?;
+    host::data_record::verify(config)
 }
 
 fn check_root() -> anyhow::Result<()> {

@@ -1,6 +1,9 @@
 //! Prepares the host for the daemon: its directories, identity, logging and kernel limits.
 
+pub(crate) mod data_mounts;
+pub(crate) mod data_record;
 pub(crate) mod data_version;
+pub(crate) mod data_watch;
 pub(crate) mod dir_lock;
 pub(crate) mod dir_permissions;
 pub(crate) mod heap;

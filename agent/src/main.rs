@@ -67,6 +67,19 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             .section("8")
             .render(&mut std::io::stdout())?);
     }
+    if arguments.detach_shims {
+        // Elsewhere, this would empty the cgroup of an unrelated service (systemd.exec(5)).
+        let is_stopping = std::env::var_os("SERVICE_RESULT").is_some();
+        anyhow::ensure!(is_stopping, "--detach-shims works only in ExecStopPost= of a service");
+        return Ok(shoal_runtime::detach_from_service()?);
+    }
+    if arguments.forget_data_dir {
+        return host::data_record::forget(&arguments.resolve()?);
+    }
+    if arguments.wait_for_data_dir {
+        let config = arguments.resolve()?;
+        return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
+    }
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;
     logging::init(&config.log)?;

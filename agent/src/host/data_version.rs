@@ -63,6 +63,11 @@ pub(crate) fn check(data_dir: &Path) -> anyhow::Result<Option<u32>> {
     Ok(Some(found))
 }
 
+/// Returns whether the directory lacks the version file that every used data directory has.
+pub(super) fn is_missing(data_dir: &Path) -> bool {
+    matches!(data_dir.join(FILE).try_exists(), Ok(false))
+}
+
 /// Brings the data directory to the current version. The caller must hold its lock.
 pub(crate) fn migrate(data_dir: &Path) -> anyhow::Result<()> {
     match check(data_dir)? {

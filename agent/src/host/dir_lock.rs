@@ -12,12 +12,21 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::host::dir_permissions;
 
+/// Name of the lock file.
+pub(super) const FILE: &str = "agent.lock";
 /// How long to wait for the lock. A forked child of a killed agent holds it until it calls exec.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An exclusive directory lock. The kernel releases it when the agent exits for any reason.
 pub(crate) struct Lock {
-    _lock: Flock<File>,
+    file: Flock<File>,
+}
+
+impl Lock {
+    /// Returns the metadata of the locked file, wherever it is now.
+    pub(super) fn metadata(&self) -> std::io::Result<fs::Metadata> {
+        self.file.metadata()
+    }
 }
 
 /// Creates the directory with `mode` if it is missing, and locks it. `flag` names the option to
@@ -33,7 +42,7 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
         .create(dir)
         .with_context(|| format!("cannot create directory {}", dir.display()))?;
     dir_permissions::check(dir, flag)?;
-    let path = dir.join("agent.lock");
+    let path = dir.join(FILE);
     // Any user who can open the file could lock it and keep the agent from starting.
     let open_private = || {
         let mut options = OpenOptions::new();
@@ -63,5 +72,5 @@ pub(crate) fn acquire(dir: &Path, mode: u32, flag: &str) -> anyhow::Result<Lock>
     lock.set_len(0)
         .and_then(|()| lock.write_all(own.as_bytes()))
         .with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(Lock { _lock: lock })
+    Ok(Lock { file: lock })
 }

@@ -45,7 +45,8 @@ pub(crate) fn check(dir: &Path, flag: &str) -> anyhow::Result<()> {
 }
 
 /// Returns every directory and symlink traversed while resolving `dir`, and the resolved path.
-fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
+/// Missing components count as directories.
+pub(super) fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
     let (mut steps, mut at, mut walk) = (Vec::new(), PathBuf::new(), PathWalk::new(dir));
     while let Some(step) = walk.next() {
         if step == Step::Parent {
@@ -59,6 +60,7 @@ fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
             Ok(target) => walk.follow(&target)?,
             // Not a symlink.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => at = next,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => at = next,
             Err(error) => return Err(error),
         }
     }

@@ -26,7 +26,7 @@ use crate::store::{Changes, Conflict, Observation, Service, Store};
 
 /// Tells an operator how to restore a newer backup on the host of a drill.
 pub const ERASE_DRILL_HINT: &str = "stop the agent, run \"agent --end-containers\", delete its whole \
-     data directory, start it and run \"ctl cluster restore\"";
+     data directory, run \"agent --forget-data-dir\", start it and run \"ctl cluster restore\"";
 
 /// Turns the state of a backup into a new cluster instance. `origin` has the mode and describes the
 /// backup, and `edit` makes further changes to the cluster's settings.

@@ -91,6 +91,10 @@ flock -n 9 || fail "another \"ctl node add\" is running for this host"
 data=$(sed -nE "s/^\s*data-dir\s*=\s*[\"']([^\"']*).*/\1/p" $config 2>/dev/null || true)
 identity=${data:-/var/lib/shoal}/identity
 trap clean_up EXIT
+# A host whose disk is not mounted must not be mistaken for a new one. Version 0.1 cannot check that.
+if agent --wait-for-data-dir --version &>/dev/null; then
+    problem=$(agent --wait-for-data-dir 2>&1 </dev/null) || fail "${problem#agent: }"
+fi
 
 if [ -e "$identity" ]; then
     [ "$(sed -n 2p "$identity")" = "$cluster" ] ||

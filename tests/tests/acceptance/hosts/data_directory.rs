@@ -1,0 +1,135 @@
+//! The data directory on a disk that is mounted late, missing or lost.
+
+use shoal_tests::{System, SystemLab, until};
+
+/// Delays the disk until the agent asks for it, so that the agent always comes first.
+const UNTIL_AGENT_WAITS: &str =
+    "until systemctl show -p StatusText shoal | grep -q Waiting; do sleep 0.1; done";
+
+/// Adds `/srv/disk` to fstab. It appears when the script `delay` has finished.
+fn add_disk(host: &System, mount_point: &str, options: &str, delay: &str) {
+    let unit = format!(
+        "[Unit]\nDefaultDependencies=no\nConflicts=shutdown.target\nBefore=shutdown.target\n\
+         [Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=sh -c '{delay}'\n\
+         ExecStop=sh -c 'pidof agent >/etc/running-at-unmount; true'\n"
+    );
+    host.write("/etc/systemd/system/disk.service", &unit);
+    host.sh(&format!(
+        "mkdir -p /srv/disk/shoal {mount_point}
+         echo /srv/disk {mount_point} none bind,x-systemd.requires=disk.service,{options} >>/etc/fstab
+         systemctl daemon-reload"
+    ));
+}
+
+fn node_id(host: &System) -> String {
+    host.wait_for_agent();
+    until("the node is listed", || host.ctl(&["node", "ls", "-q"]).stdout, |id| !id.is_empty())
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn agent_starts_after_a_late_mount_and_stops_before_it() {
+    let Some(lab) = SystemLab::new() else { return };
+    let configure = r#"sed -i '1i data-dir = "/mnt/my-disk/shoal"' /etc/shoal/agent.toml"#;
+    let link = "ln -s /mnt/my-disk/shoal /var/lib/shoal";
+    for (number, (mount_point, options, delay, setup)) in (1..).zip([
+        ("/var/lib/shoal", "_netdev", "sleep 3", "rmdir /srv/disk/shoal"),
+        ("/mnt/my-disk", "nofail", UNTIL_AGENT_WAITS, configure),
+        ("/mnt/my-disk", "_netdev,nofail", UNTIL_AGENT_WAITS, link),
+    ]) {
+        let host = lab.boot(number);
+        host.install();
+        add_disk(&host, mount_point, options, delay);
+        host.sh(setup);
+        host.start_agent();
+        assert_ne!(host.sh("find /srv/disk -name identity"), "", "the first start did not wait");
+        let before = node_id(&host);
+        host.import_images();
+        // The container ignores SIGTERM, which keeps the agent busy during the shutdown.
+        host.must(&["run", "-d", "--stop-timeout", "2", "busybox", "sleep", "1000"]);
+        host.sh("systemctl restart shoal; systemctl daemon-reload");
+
+        for reboot in [System::soft_reboot, System::reboot] {
+            reboot(&host);
+            assert_eq!(host.sh("cat /etc/running-at-unmount"), "", "{options}");
+            assert_eq!(node_id(&host), before, "{options}");
+            assert_eq!(host.sh("systemctl show --value -p NRestarts shoal"), "0");
+            host.sh("ctl start $(ctl ps -aq)");
+        }
+    }
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn failed_mount_is_retried() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = lab.boot(1);
+    host.install();
+    add_disk(&host, "/var/lib/shoal", "nofail", "test -e /run/attached");
+    assert_ne!(host.try_sh("systemctl start shoal").code, 0);
+    until("the log has the cause", || host.journal(), |log| log.contains("cannot mount /var/lib"));
+    host.sh("rmdir /srv/disk/shoal; touch /run/attached");
+    host.wait_for_agent();
+    host.sh("test -e /srv/disk/identity");
+
+    // A purge leaves the mount point, on which a new installation starts.
+    host.sh("dpkg -P shoal; test ! -e /etc/shoal");
+    host.install();
+    host.start_agent();
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn worker_without_its_disk_never_joins_as_a_new_node() {
+    let Some(lab) = SystemLab::new() else { return };
+    let (managers, worker) = (lab.cluster(1, 0), lab.boot(2));
+    let manager = &managers[0];
+    worker.install();
+    // systemd does not know this mount in advance.
+    let mount = "mkdir -p /srv/disk /var/lib/shoal; mount --bind /srv/disk /var/lib/shoal";
+    worker.sh(mount);
+    worker.join(manager, "worker");
+    worker.import_images();
+    worker.must(&["run", "-d", "--name", "app", "busybox", "sleep", "1000"]);
+    let (nodes, pid) = (manager.must(&["node", "ls", "-q"]), worker.sh("pidof sleep"));
+
+    let remedy = "agent --forget-data-dir --data-dir /var/lib/shoal";
+    worker.sh("umount --lazy /var/lib/shoal; systemctl start ssh");
+    until("the agent refuses to start", || worker.journal(), |log| log.contains(remedy));
+    let added = manager.ctl(&["node", "add", "ssh://root@192.0.2.2"]);
+    assert!(added.code == 1 && added.stderr.contains(remedy), "{added:#?}");
+
+    worker.sh(mount);
+    worker.wait_for_agent();
+    assert_eq!(worker.sh("ctl inspect -f '{{.State.Pid}}' app"), pid);
+    assert_eq!(manager.must(&["node", "ls", "-q"]), nodes);
+
+    // The disk is lost. Removing Shoal stops the containers and keeps the record.
+    worker.sh("umount --lazy /var/lib/shoal; dpkg -r shoal");
+    assert_eq!(worker.try_sh("pidof sleep").stdout, "");
+    worker.install();
+    assert_ne!(worker.try_sh("systemctl start shoal").code, 0);
+    worker.sh(&format!("systemctl stop shoal; {remedy}"));
+    manager.must(&["node", "add", "ssh://root@192.0.2.2", "--name", "replaced"]);
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn reset_and_restore_work_after_the_record_is_cleared() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = lab.boot(1);
+    host.install();
+    host.start_agent();
+    let first = node_id(&host);
+    host.sh("echo value | ctl secret create kept -; ctl cluster backup /root/backup");
+
+    host.sh("systemctl stop shoal; cd /var/lib/shoal; rm -rf identity node raft ca");
+    host.sh("agent --forget-data-dir; rmdir /etc/shoal/initialized; systemctl start shoal");
+    assert_ne!(node_id(&host), first);
+
+    host.sh("systemctl stop shoal; rm -rf /var/lib/shoal");
+    let refused = host.try_sh("timeout 20 agent --restore /root/backup");
+    assert!(refused.stderr.contains("--forget-data-dir"), "{refused:#?}");
+    host.sh("agent --forget-data-dir; systemd-run -p Type=notify agent --restore /root/backup");
+    until("the state is back", || host.ctl(&["secret", "ls"]), |all| all.stdout.contains("kept"));
+}
