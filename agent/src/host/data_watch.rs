@@ -31,7 +31,10 @@ pub(crate) fn spawn(data_dir: &Path, lock: &dir_lock::Lock) -> anyhow::Result<()
         // An orderly stop would write this agent's state into the other directory.
         std::process::exit(1);
     };
-    std::thread::Builder::new().name("data-watch".to_owned()).spawn::<_, ()>(watch).with_context(failed)?;
+    std::thread::Builder::new()
+        .name("data-watch".to_owned())
+        .spawn::<_, ()>(watch)
+        .with_context(failed)?;
     Ok(())
 }
 

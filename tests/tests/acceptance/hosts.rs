@@ -1,1 +1,4 @@
 //! The package on Debian systems that are booted with systemd. See [`shoal_tests::SystemLab`].
+
+mod data_directory;
+mod unit;

@@ -69,7 +69,9 @@ fn limits_apply_even_above_node_capacity() {
     if reserves_memory() {
         assert_eq!(limit(pid, "memory", "memory.soft_limit_in_bytes", "memory.low"), "33554432");
     }
-    if !is_v2() {
+    if is_v2() {
+        assert_eq!(limit(pid, "memory", "", "../memory.low"), "33554432");
+    } else {
         assert_eq!(limit(pid, "memory", "memory.swappiness", ""), "10");
         assert_eq!(limit(pid, "cpu", "cpu.shares", ""), "512");
         assert!(limit(pid, "memory", "memory.oom_control", "").contains("oom_kill_disable 1"));

@@ -68,7 +68,10 @@ mod tests {
     fn finds_the_service_on_v1_and_v2() {
         let service = Some(PathBuf::from("system.slice/shoal.service"));
         assert_eq!(parse("0::/system.slice/shoal.service\n"), service);
-        assert_eq!(parse("2:cpuset:/\n1:name=systemd:/system.slice/shoal.service\n0::/\n"), service);
+        assert_eq!(
+            parse("2:cpuset:/\n1:name=systemd:/system.slice/shoal.service\n0::/\n"),
+            service
+        );
         assert_eq!(parse("0::/user.slice/user@0.service/terminal.scope\n"), None);
     }
 }

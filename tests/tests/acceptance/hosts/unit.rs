@@ -45,14 +45,15 @@ secrets: {key: {file: password}}",
              (cd data; seq 5000 | xargs touch); echo a-long-password >app/password
              ctl stack deploy -f app/compose.yml app");
     let is_frozen = "grep -qs 'frozen 1' /sys/fs/cgroup/shoal/*/cgroup.events";
-    let pause =
-        format!("ctl volume backup app_data 2>&1 & until {is_frozen}; do kill -0 $!; done");
+    let pause = format!("ctl volume backup app_data 2>&1 & until {is_frozen}; do kill -0 $!; done");
     let output = host.sh(&format!("{pause}; wait $!"));
     assert!(!output.contains("inconsistent"), "{output}");
     assert_ne!(host.try_sh(is_frozen).code, 0);
 
     // A restarted agent would thaw the service too.
     host.write("/etc/systemd/system/shoal.service.d/test.conf", "[Service]\nRestart=no\n");
-    host.sh(&format!("systemctl daemon-reload; pid=$(cat /run/shoal/agent.lock); {pause}; kill -9 $pid"));
+    host.sh(&format!(
+        "systemctl daemon-reload; pid=$(cat /run/shoal/agent.lock); {pause}; kill -9 $pid"
+    ));
     until("the service resumes", || host.try_sh(is_frozen).code, |code| *code != 0);
 }
