@@ -21,6 +21,18 @@ mkdir -p target/hosts
 as_root scripts/hosts.sh bootstrap
 
 [ $# -gt 0 ] || set -- ""
+need rpmbuild rpm
+# cross_build_for MODULE TARGET...: builds the targets if a test of the module is selected.
+cross_build_for() {
+    local prefix
+    for prefix in "${selected[@]}"; do
+        [[ $1 = "$prefix"* || $prefix = "$1"* ]] || continue
+        PROFILE=release-test scripts/cross.sh "${@:2}"
+        return
+    done
+}
+selected=("$@")
+cross_build_for static_client "$(uname -m)-unknown-linux-musl"
 scripts/test.sh --ignored "${@/#/acceptance::}"
 [ -z "$1" ] || exit 0
 

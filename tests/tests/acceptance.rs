@@ -30,4 +30,5 @@ mod registry_throttling;
 mod service_discovery;
 mod socket_example;
 mod stack_restore;
+mod static_client;
 mod total_loss;

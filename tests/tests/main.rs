@@ -17,6 +17,7 @@ mod docker_api;
 mod docker_scripts;
 mod image;
 mod ingress;
+mod install_script;
 mod isolation;
 mod managers;
 mod monitoring;

@@ -38,7 +38,8 @@ pub(super) async fn version(
     }
     let platform = info.description.as_ref().and_then(|host| host.platform.clone());
     let platform = platform.unwrap_or_default();
-    let here = crate::cli::platform::platform(&format!("linux/{}", std::env::consts::ARCH));
+    let os = if cfg!(target_os = "macos") { "darwin" } else { "linux" };
+    let here = crate::cli::platform::platform(&format!("{os}/{}", std::env::consts::ARCH));
     let here = here.unwrap_or_default();
     let shown = object! {
         "Client": object! { "Version": own, "Os": here.os, "Arch": here.architecture },

@@ -1,4 +1,5 @@
 //! The package on Debian systems that are booted with systemd. See [`shoal_tests::SystemLab`].
 
 mod data_directory;
+mod packages;
 mod unit;

@@ -1,0 +1,126 @@
+//! The .rpm and the archive, the install script on a node, and the package choice of `ctl node add`.
+
+use std::path::Path;
+use std::process::Command;
+
+use shoal_tests::{Output, System, SystemLab, binary};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Packs the test binaries, and publishes them with checksums in a directory of the host.
+fn publish(host: &System, dir: &str, version: &str, format: &str) {
+    let out = tempfile::tempdir().unwrap();
+    let mut script = Command::new(format!("{ROOT}/scripts/package.sh"));
+    script.env("BINARIES", binary("")).env("OUT", out.path());
+    let packed = Output::of(script.env("PROFILE", "dev").env("VERSION", version).arg(format));
+    assert_eq!(packed.code, 0, "{packed:#?}");
+    let file = Path::new(packed.stdout.trim());
+    host.copy_in(file, &format!("{dir}/{}", file.file_name().unwrap().display()));
+    host.copy_in(&Path::new(ROOT).join("packaging/get-shoal.sh"), "/usr/bin/get-shoal.sh");
+    host.sh(&format!("cd {dir}; sha256sum shoal* >SHA256SUMS"));
+}
+
+/// Makes the host identify as Rocky Linux, and tells rpm about the software that it has.
+fn imitate_rocky(host: &System) {
+    host.write("/etc/os-release", "ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
+    host.write(
+        "/srv/base.spec",
+        "Name: base\nVersion: 1\nRelease: 1\nSummary: Base\nLicense: MIT\nBuildArch: noarch\n\
+         Provides: /bin/sh, nftables, glibc = 2.41\n%description\n%files\n",
+    );
+    host.sh("rpmbuild -bb -D '_rpmdir /srv' /srv/base.spec; rpm -i /srv/noarch/base-*.rpm");
+}
+
+/// Checks what all formats promise, given the commands for each step.
+fn check_life_cycle(host: &System, install: &str, upgrade: &str, remove: &str) {
+    assert!(host.sh(install).contains("systemctl enable --now shoal"));
+    assert_eq!(host.try_sh("systemctl is-active shoal").stdout, "inactive\n");
+    assert_eq!(host.sh("stat -c %a:%U /etc/shoal/agent.toml"), "600:root");
+    host.sh(r#"echo 'data-dir = "/srv/data"' >>/etc/shoal/agent.toml"#);
+    host.start_agent();
+    host.import_images();
+    host.sh("ctl run -d --init --name db -v kept:/data busybox sleep 1000");
+    let agent = || host.sh("systemctl show -p MainPID --value shoal");
+    let container = || host.sh("ctl inspect -f '{{.State.Pid}}' db");
+    let (old_agent, pid) = (agent(), container());
+
+    host.sh(upgrade);
+    assert_ne!(agent(), old_agent);
+    assert_eq!(container(), pid);
+    host.sh("systemctl is-enabled shoal");
+
+    host.sh(remove);
+    host.sh(&format!("test ! -e /proc/{pid}; test ! -e /run/shoal"));
+    let leftovers =
+        "nft list tables; find /usr /etc/systemd -name shoal.service -o -path '*/bin/ctl'";
+    assert_eq!(host.sh(leftovers), "");
+
+    host.sh(install);
+    host.start_agent();
+    assert!(host.sh("ctl volume ls").contains("kept"));
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn rpm_installs_upgrades_and_uninstalls() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = lab.boot(1);
+    imitate_rocky(&host);
+    publish(&host, "/srv/old", "1.0.0-rc.1", "rpm");
+    publish(&host, "/srv/new", "1.0.0", "rpm");
+    check_life_cycle(&host, "rpm -i /srv/old/*.rpm", "rpm -U /srv/new/*.rpm", "rpm -e shoal");
+    host.sh("get-shoal.sh /srv/new; rpm -q shoal-1.0.0; rpm -V --noconfig shoal");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn install_script_upgrades_an_archive_with_an_archive() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = lab.boot(1);
+    publish(&host, "/srv/release", VERSION, "archive");
+    let remove = "cd /srv; tar -xf release/*.tar.gz; shoal-*/install.sh remove";
+    let install = "get-shoal.sh --format tar.gz /srv/release";
+    check_life_cycle(&host, install, "get-shoal.sh /srv/release", remove);
+    let second_copy = host.try_sh("get-shoal.sh --format deb /srv/release");
+    assert!(second_copy.stderr.contains("use the same format"), "{second_copy:#?}");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn node_add_chooses_and_verifies_the_package() {
+    let Some(lab) = SystemLab::new() else { return };
+    let [manager, debian, rocky] = [1, 2, 3].map(|number| lab.boot(number));
+    imitate_rocky(&rocky);
+    let deb = format!("/srv/release/shoal_{VERSION}_$(dpkg --print-architecture).deb");
+    manager.sh(&format!("install -D {} {deb}", System::PACKAGE));
+    publish(&manager, "/srv/release", VERSION, "rpm");
+    manager
+        .sh("busybox httpd -p 127.0.0.1:8000 -h /srv; get-shoal.sh http://127.0.0.1:8000/release");
+    manager.start_agent();
+    let add = |host: &System, location| {
+        host.sh("systemctl start ssh");
+        manager.ctl(&[
+            "node",
+            "add",
+            &format!("ssh://root@{}", host.address()),
+            "--package",
+            location,
+        ])
+    };
+
+    manager.sh(&format!("truncate -s +1 {deb}"));
+    let refused = add(&debian, "http://127.0.0.1:8000/release");
+    assert!(refused.code == 1 && refused.stderr.contains("checksum"), "{refused:#?}");
+    debian.sh("test ! -e /etc/shoal");
+    manager.sh(&format!("truncate -s -1 {deb}"));
+
+    for (host, location, query) in [
+        (&debian, "/srv/release", "dpkg -s shoal"),
+        (&rocky, "http://127.0.0.1:8000/release/", "rpm -q shoal"),
+    ] {
+        let added = add(host, location);
+        assert_eq!(added.code, 0, "{added:#?}");
+        host.sh(query);
+    }
+}
