@@ -1,6 +1,9 @@
 //! Lowercase names of the alert enums, for messages, tables and metric labels.
 
-use crate::v1::{AlertCondition, AlertSeverity, JobRunState, NotifierKind, RouteFailure};
+use crate::v1::{
+    AlertCondition, AlertSeverity, FindingSeverity, HostCheck, JobRunState, NotifierKind,
+    RouteFailure,
+};
 
 macro_rules! names {
     ($($kind:ident $prefix:literal)*) => {$(
@@ -17,6 +20,8 @@ macro_rules! names {
 names! {
     AlertCondition "ALERT_CONDITION_"
     AlertSeverity "ALERT_SEVERITY_"
+    FindingSeverity "FINDING_SEVERITY_"
+    HostCheck "HOST_CHECK_"
     JobRunState "JOB_RUN_STATE_"
     NotifierKind "NOTIFIER_KIND_"
     RouteFailure "ROUTE_FAILURE_"
