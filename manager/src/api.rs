@@ -17,6 +17,7 @@ mod logs;
 pub(crate) mod networks;
 mod nodes;
 mod paging;
+mod platforms;
 mod recovery;
 mod restore_point;
 mod rollout;

@@ -24,6 +24,7 @@ mod manager;
 mod membership;
 mod node_client;
 mod peers;
+mod platform_lookup;
 pub mod raft;
 mod random;
 mod request_stack;

@@ -29,10 +29,10 @@ use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
-use shoal_proto::v1::{BackupRun, SavedState};
+use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, BackupRun, SavedState};
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
-use crate::{alerts, backup_checks, ca_rotation, certificates, encryption, membership};
+use crate::{alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup};
 pub(crate) use jobs::Jobs;
 
 /// Creates the leader's loops. Each future runs one loop, and returns when leadership is lost.
@@ -51,6 +51,7 @@ pub fn all(env: &Arc<dyn Environment>, extra_grace: Duration) -> Vec<BoxFuture<'
     vec![
         always("liveness", Box::new(liveness::LivenessLoop::new(env, extra_grace))),
         always("control", Box::new(control::ControlLoop::new())),
+        always("platforms", Box::new(platform_lookup::PlatformLoop::new(env))),
         always("restores", Box::<restores::RestoreLoop>::default()),
         run("backups", Box::new(backup_runs::BackupRunLoop::new(env))),
         always("recovery", Box::new(recovery::RecoveryLoop)),
@@ -98,6 +99,8 @@ pub trait Environment: Send + Sync {
 
     /// Returns the heartbeats that the agent sessions record.
     fn liveness(&self) -> &Mutex<Liveness>;
+    /// Looks up the platforms of an image.
+    async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms>;
     /// Checks the backup repository with this name.
     async fn check_backups(&self, name: &str) -> check::Outcome;
     /// Checks that the location of the cluster's backup policy responds, if there is one.

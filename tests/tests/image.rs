@@ -3,6 +3,7 @@
 pub(crate) mod builds;
 pub(crate) mod cluster_registry;
 pub(crate) mod peer_transfer;
+mod platforms;
 pub(crate) mod pull;
 pub(crate) mod registry_auth;
 mod repair;

@@ -60,6 +60,13 @@ pub(crate) fn platform() -> Platform {
     Platform { variant: variant.or(own.variant), ..own }
 }
 
+/// Describes the mismatch if this node's CPU cannot run images for `image`.
+pub(crate) fn platform_mismatch(image: &Platform) -> Option<String> {
+    let host = Platform::host();
+    (*image != host && !platform().runs(image))
+        .then(|| format!("the image's platform ({image}) does not match the node's platform ({host})"))
+}
+
 /// CPU flags that each amd64 level adds to the previous one (x86-64 psABI, "Micro-Architecture
 /// Levels").
 const AMD64_LEVELS: [&[&str]; 3] = [

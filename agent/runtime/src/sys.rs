@@ -376,6 +376,22 @@ pub(crate) fn send_descriptor(
     Ok(())
 }
 
+/// Returns the name of a required system call that the kernel does not implement.
+pub(crate) fn missing_call() -> Option<&'static str> {
+    let calls = [
+        ("mount_setattr", libc::SYS_mount_setattr),
+        ("close_range", libc::SYS_close_range),
+        ("openat2", libc::SYS_openat2),
+        ("pidfd_open", libc::SYS_pidfd_open),
+    ];
+    let (invalid, zero): (libc::c_long, libc::c_long) = (-1, 0);
+    calls.into_iter().find_map(|(name, number)| {
+        // SAFETY: each call rejects these arguments without accessing memory or descriptors.
+        let result = check(unsafe { libc::syscall(number, invalid, zero, zero, zero, zero) });
+        result.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSYS)).then_some(name)
+    })
+}
+
 /// The kernel's `struct mount_attr`.
 #[repr(C)]
 #[derive(Default)]

@@ -2,6 +2,7 @@
 //! flapping node. Shared by the orchestrators and the scheduler.
 
 mod constraint;
+pub mod image_platforms;
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +11,7 @@ use shoal_proto::v1::{FormerNode, NodeState, PlacementStrategy, Platform, PullPo
 
 pub use constraint::{Constraint, ConstraintError, Subject, SubjectError, contradiction};
 
-use crate::store::Node;
+use crate::store::{Node, Service, Store, Task};
 
 /// How long a node gets no new tasks after going down twice. Doubles each further time.
 const INITIAL_FLAP_BACKOFF: Duration = Duration::from_secs(10);
@@ -34,6 +35,7 @@ pub(crate) fn is_movable(spec: &TaskSpec) -> bool {
 pub struct PlacementRules {
     constraints: Vec<(Constraint, String)>,
     platforms: Vec<Platform>,
+    image_platforms: Vec<Platform>,
 }
 
 /// A placement rule that a node violates.
@@ -41,12 +43,33 @@ pub struct PlacementRules {
 pub enum Violation {
     /// The node fails the given constraint.
     Constraint(String),
-    /// The image does not support the node's platform.
+    /// The node has none of the platforms that the service requests.
     Platform,
+    /// The node runs none of the image's platforms, which are listed.
+    Image(String),
 }
 
 impl PlacementRules {
-    /// Parses the placement rules of a task spec. An invalid constraint matches no node.
+    /// Returns the rules for `spec`, which is the current or an earlier task spec of `service`.
+    pub(crate) fn new(service: &Service, spec: &TaskSpec) -> Self {
+        Self { image_platforms: image_platforms::limits(service, spec), ..Self::from_spec(spec) }
+    }
+
+    /// Returns the rules for the service's current spec.
+    pub(crate) fn for_service(service: &Service) -> Self {
+        Self::new(service, service.spec.task())
+    }
+
+    /// Returns the rules for the task's spec.
+    pub(crate) fn for_task(store: &Store, task: &Task) -> Self {
+        match store.service(task.service) {
+            Some(service) => Self::new(service, &task.spec),
+            None => Self::from_spec(&task.spec),
+        }
+    }
+
+    /// Parses the rules that a task spec states, which do not include the platforms of its image.
+    /// An invalid constraint matches no node.
     #[must_use]
     pub fn from_spec(spec: &TaskSpec) -> Self {
         let Some(placement) = &spec.placement else { return Self::default() };
@@ -64,13 +87,13 @@ impl PlacementRules {
             let rule = text.parse::<Constraint>().or_else(|_| nothing.clone()).ok()?;
             Some((rule, text.clone()))
         });
-        Self { constraints: constraints.collect(), platforms: Vec::new() }
+        Self { constraints: constraints.collect(), ..Self::default() }
     }
 
     /// Returns whether there are no rules, so that every node matches.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.constraints.is_empty() && self.platforms.is_empty()
+        self.constraints.is_empty() && self.platforms.is_empty() && self.image_platforms.is_empty()
     }
 
     /// Returns the first rule that `node` violates. A node also meets the constraints that were
@@ -86,12 +109,13 @@ impl PlacementRules {
         {
             return Some(Violation::Constraint(text.clone()));
         }
-        if self.platforms.is_empty() {
-            return None;
+        let runs = |one: &Platform| node.description.platform.iter().any(|own| own.can_run(one));
+        let fits = |platforms: &[Platform]| platforms.is_empty() || platforms.iter().any(runs);
+        if !fits(&self.platforms) {
+            return Some(Violation::Platform);
         }
-        let own = node.description.platform.clone().unwrap_or_default();
-        let fits = self.platforms.iter().any(|platform| own.can_run(platform));
-        (!fits).then_some(Violation::Platform)
+        (!fits(&self.image_platforms))
+            .then(|| Violation::Image(image_platforms::list(&self.image_platforms)))
     }
 }
 

@@ -60,6 +60,8 @@ pub struct RestorePoint {
     pub volumes: Vec<VolumePoint>,
     /// The revision's images that the backup may have.
     pub images: Vec<String>,
+    /// The platforms of the revision's images, once they have been looked up.
+    pub image_platforms: Vec<shoal_proto::v1::ImagePlatforms>,
     /// Notes on parts that are missing, or are from another time or cluster.
     pub warnings: Vec<String>,
 }
@@ -159,6 +161,7 @@ impl RestorePoint {
             revision: stack_history::as_running(store, stack)?,
             volumes: Vec::new(),
             images: Vec::new(),
+image_platforms: Vec::new(),
             warnings: Vec::from_iter(run::uncovered(store, stack)),
         })
     }

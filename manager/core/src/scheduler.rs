@@ -27,6 +27,7 @@ use shoal_proto::v1::TaskState;
 use shoal_proto::{NodeId, ServiceId};
 
 use crate::clock_random::{Context, earliest};
+use crate::placement::image_platforms;
 use crate::store::{Changes, ColocatedTask, Event, Node, Object, Store, Task};
 use crate::volume::{claim, placement};
 pub use capacity::{NodeCapacity, node_capacity};
@@ -106,7 +107,13 @@ impl Scheduler {
             used: BTreeSet::new(),
         };
         let mut group: Option<TaskGroup> = None;
+        let needs_platforms = image_platforms::are_needed(store);
         for task in due {
+            if needs_platforms && image_platforms::is_awaited(store, task) {
+                let reason = "looking up the image's platforms".to_owned();
+                Pass::hold(task, reason, context, changes);
+                continue;
+            }
             if !group.as_ref().is_some_and(|group| group.contains(task)) {
                 group = Some(TaskGroup::new(store, task, pass.loads));
             }

@@ -170,6 +170,8 @@ fn finish_service(
     // Otherwise, nodes would move the original's tags to the images that the clone runs.
     new.untrusted_tag = true;
     new.image_limits.clone_from(&old.image_limits);
+    let found = original.backup.map_or(&old.image_platforms, |point| &point.image_platforms);
+    new.image_platforms = crate::placement::image_platforms::merged(store, new, found);
     if finished_work::is_in_copy(store, old, |source| {
         original.backup.is_none_or(|point| point.has(source))
     }) {

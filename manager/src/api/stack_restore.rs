@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use shoal_core::clock_random::Context;
+use shoal_core::restore_point::RestorePoint;
 use shoal_core::stack_restore::{self, Requester, RestoreError};
 use shoal_core::store::{Changes, Store};
 use shoal_proto::v1::{RestoreStackRequest, StackRestore, StackRestoreState};
@@ -23,7 +24,7 @@ impl Api {
                 "expected a stack, and at most one of at and backup",
             ));
         }
-        let point = self.restore_point(&request.stack, request.at, &request.backup).await?;
+        let mut point = self.restore_point(&request.stack, request.at, &request.backup).await?;
         if let Some(backup) = point.backup.as_ref().filter(|_| request.backup.is_empty())
             && backup.incomplete_stacks.contains(&request.stack)
         {
@@ -36,8 +37,8 @@ impl Api {
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let requester =
             Requester { author: self.author(), access: deployer.map(|one| &one.access) };
-        let start = |store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
-            stack_restore::start(store, (&point, &request.node), requester, context, changes)
+        let start = |point: &RestorePoint, store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
+            stack_restore::start(store, (point, &request.node), requester, context, changes)
                 .map_err(|error| match (error, deployer) {
                     (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
                     (RestoreError::Lookup(error), _) => not_found(error),
@@ -50,7 +51,7 @@ impl Api {
         let planned = {
             let (mut random, mut changes) = (random::bits, Changes::default());
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let planned = start(&store, context, &mut changes)?;
+            let planned = start(&point, &store, context, &mut changes)?;
             self.authorize_changes(&store, &mut changes)?;
             planned
         };
@@ -58,6 +59,7 @@ impl Api {
             return Ok(StackRestore { state: StackRestoreState::Unspecified.into(), ..planned });
         }
         self.restore_images(&point).await?;
-        Ok(self.change(start).await?.0)
+        self.look_up_restored_platforms(&mut point).await;
+Ok(self.change(|store, context, changes| start(&point, store, context, changes)).await?.0)
     }
 }

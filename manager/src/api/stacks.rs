@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::error::{deploy_status, not_found, with_source_path};
+use super::platforms::RequestedService;
 use super::stack_history::find_revision;
 use super::{Api, secrets_configs};
 use crate::raft::ProposeError;
@@ -45,6 +46,15 @@ impl StackChange {
             Self::Deploy(request) => request.spec.as_ref().map_or("", |spec| &spec.name),
             Self::Rollback { target, .. } => &target.snapshot.name,
         }
+    }
+
+    fn services(&self) -> Vec<RequestedService<'_>> {
+        let (stack, logins) = match self {
+            Self::Deploy(request) => (request.spec.as_ref(), Some(&request.registry_auths)),
+            Self::Rollback { target, .. } => (Some(&target.snapshot), None),
+        };
+        let specs = stack.into_iter().flat_map(|stack| &stack.services).flat_map(|one| &one.spec);
+        specs.map(|spec| (spec, logins.and_then(|all| all.get(&spec.name)).cloned())).collect()
     }
 
     fn source(&self) -> Option<&StackSource> {
@@ -278,6 +288,7 @@ impl Api {
     }
 
     async fn commit_stack(&self, change: StackChange) -> Result<DeployStackResponse, Status> {
+        let platforms = self.look_up_platforms(change.services()).await;
         let origin = change.origin();
         let after_failure =
             matches!(&change, StackChange::Rollback { request, .. } if request.after_failure);
@@ -289,6 +300,7 @@ impl Api {
         };
         let committed = self.change(|store, context, changes| {
             let mut summary = change.decide(store, context, changes)?;
+summary.warnings.extend(platforms.record(store, changes));
             let undo = stack_history::record(store, change.stack(), cause, context, changes);
             let undone = drift::record_deploy(
                 store,
@@ -320,13 +332,15 @@ impl Api {
         change: StackChange,
         reveal: bool,
     ) -> Result<PlanStackResponse, Status> {
+        let platforms = self.look_up_platforms(change.services()).await;
         let permit = PLANS.acquire().await;
         let (api, store) = (self.clone(), self.store().await?);
         let planned = shoal_spawn::blocking(move || {
             let _permit = permit;
             let (mut random, mut changes) = (random::bits, Changes::default());
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
-            let summary = change.decide(&store, context, &mut changes)?;
+            let mut summary = change.decide(&store, context, &mut changes)?;
+summary.warnings.extend(platforms.record(&store, &mut changes));
             api.authorize_changes(&store, &mut changes)?;
             let is_rollback = change.restored().is_some();
             let options = PlanOptions { source: change.source(), is_rollback, reveal };

@@ -20,7 +20,7 @@ use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
-use shoal_proto::v1::{BackupRun, KeyPairPem, SavedState};
+use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, BackupRun, KeyPairPem, SavedState};
 use tokio::sync::oneshot;
 
 use super::{FAULT_DURATION, HostId, Rng, Time, World};
@@ -175,6 +175,10 @@ impl Environment for SimEnvironment {
             false => check::Outcome::Failed("the repository is down".to_owned()),
         }
     }
+
+async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
+vec![ImagePlatforms { image: request.reference, platforms: Vec::new() }]
+}
 
     async fn probe_backups(&self, _: &Store) -> Result<(), RunError> {
         Ok(())

@@ -132,17 +132,6 @@ fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> Cont
     response
 }
 
-/// Returns a warning if this node's CPU cannot run images for `image`.
-fn platform_warning(image: &shoal_image::Platform) -> Option<String> {
-    let host = shoal_image::Platform::host();
-    (*image != host && !crate::host::platform().runs(image)).then(|| {
-        format!(
-            "the image's platform ({image}) does not match the node's platform ({host}); select \
-             one with --platform"
-        )
-    })
-}
-
 fn done(id: &str) -> Result<ContainerResponse, OpError> {
     Ok(ContainerResponse { id: id.to_owned(), ..Default::default() })
 }
@@ -157,7 +146,8 @@ impl ContainerOps {
         let has_platform = request.platform.is_some();
         let container = self.standalone.create(request, &caller).await?;
         let image = self.node().images.platform_of(&container.record().image_id);
-        let mismatch = image.filter(|_| !has_platform).and_then(|image| platform_warning(&image));
+        let mismatch = image.filter(|_| !has_platform).and_then(|image| crate::host::platform_mismatch(&image));
+let mismatch = mismatch.map(|text| format!("{text}; select one with --platform"));
         let config = container.record().config.unwrap_or_default();
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();

@@ -173,8 +173,12 @@ impl ImageOps {
         request: v1::InspectRemoteImageRequest,
     ) -> Result<v1::InspectRemoteImageResponse, OpError> {
         let reference = Reference::from_str(&request.reference)?;
+        let origin = request.origin.map(|_| request.origin());
         let credentials = self.node.registry_auth(request.registry_auth);
-        Ok(self.images.inspect_remote(&reference, &credentials).await?)
+        let Some((origin, digest)) = origin.zip(reference.digest()) else {
+            return Ok(self.images.inspect_remote(&reference, &credentials).await?);
+        };
+        Ok(self.images.inspect_digest(&reference, digest, &credentials.for_origin(origin)).await?)
     }
 
     pub(crate) async fn replicate_image(

@@ -59,7 +59,7 @@ impl Inner {
             let mut all = index.images.iter();
             all.find(|(_, one)| one.documents.contains(manifest)).map(|(id, _)| id.clone())
         };
-        match list.digests().map(image).collect::<Option<Vec<Digest>>>() {
+        match list.image_digests().map(image).collect::<Option<Vec<Digest>>>() {
             Some(all) if all.len() > 1 => {
                 Ok((Some((top, bytes.into())), distinct(all.iter()).cloned().collect()))
             }

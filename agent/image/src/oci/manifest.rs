@@ -161,6 +161,12 @@ impl Index {
         self.manifests.iter().map(|(_, blob)| &blob.digest)
     }
 
+    /// Returns the digests of the listed manifests, excluding attestation manifests.
+    pub(crate) fn image_digests(&self) -> impl Iterator<Item = &Digest> {
+        let is_image = |own: &Option<Platform>| own.as_ref().is_none_or(|own| own.os != "unknown");
+        self.manifests.iter().filter(move |(own, _)| is_image(own)).map(|(_, blob)| &blob.digest)
+    }
+
     /// Returns the manifest that best matches `wanted`. Ties go to the first entry, and an entry
     /// without a platform is the last resort.
     pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Blob> {

@@ -2,13 +2,14 @@
 //! it uses that result instead of an older local or registry image.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env::consts::ARCH;
 
 use shoal_dockerfile::{Dockerfile, Kind, Origin, PlanOptions};
-use shoal_proto::spec::{image_name, platform};
-use shoal_proto::v1::Platform;
+use shoal_proto::spec::image_name;
 
 use super::Job;
+
+/// The platforms that the building node may have. The client's own platform says nothing about it.
+const NODE_PLATFORMS: [&str; 2] = ["linux/amd64", "linux/arm64"];
 
 /// Makes each job depend on the jobs that build the images its Dockerfile references.
 pub(super) fn add_dependencies<C>(jobs: &mut [Job<C>]) {
@@ -45,15 +46,23 @@ fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
     let spec = &job.spec;
     let Some(text) = &spec.dockerfile else { return BTreeSet::new() };
     let Ok(file) = Dockerfile::parse(&spec.dockerfile_name, text) else { return BTreeSet::new() };
-    let own = format!("linux/{ARCH}")
-        .parse::<platform::Platform>()
-        .map(Platform::from)
-        .unwrap_or_default();
+    let mut images = BTreeSet::new();
+    for node in NODE_PLATFORMS {
+        let default = spec.platforms.is_empty().then(|| node.to_owned());
+        for target in spec.platforms.iter().map(ToString::to_string).chain(default) {
+            images.extend(images_for_platform(job, &file, node, target));
+        }
+    }
+    images
+}
+
+fn images_for_platform<C>(job: &Job<C>, file: &Dockerfile, build_platform: &str, target_platform: String) -> BTreeSet<String> {
+    let spec = &job.spec;
     let options = PlanOptions {
         target: Some(spec.target.clone()).filter(|target| !target.is_empty()),
         arguments: spec.args.clone().into_iter().collect(),
-        build_platform: own.to_string(),
-        target_platform: spec.platforms.first().unwrap_or(&own).to_string(),
+        build_platform: build_platform.to_owned(),
+        target_platform,
         contexts: job.contexts.keys().chain(job.needs.keys()).cloned().collect(),
     };
     let Ok(plan) = file.plan(&options) else { return BTreeSet::new() };
@@ -86,6 +95,14 @@ mod tests {
             ..BuildSpec::default()
         };
         Job::new(tag.to_owned(), spec, BTreeMap::new())
+    }
+
+    #[test]
+    fn order_does_not_depend_on_the_platform_of_the_client() {
+        let base = |tag| job(tag, "FROM busybox\n");
+        let mut jobs = [job("app", "FROM base:$TARGETARCH\n"), base("base:amd64"), base("base:arm64")];
+        add_dependencies(&mut jobs);
+        assert_eq!(jobs[0].needs.len(), 2);
     }
 
     #[test]

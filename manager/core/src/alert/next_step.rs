@@ -6,7 +6,7 @@ use shoal_proto::v1::{
 };
 
 use super::planned;
-use crate::placement::PlacementRules;
+use crate::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::unavailable::Unavailable;
 use crate::volume::{advice, placement};
@@ -118,18 +118,26 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
         Ok(data) => data,
         Err(error) => return unavailable_data(store, &error).unwrap_or(see_error),
     };
-    let rules = PlacementRules::from_spec(&task.spec);
+    let rules = PlacementRules::for_task(store, task);
     let nodes = Vec::from_iter(store.nodes().filter(|node| {
         task.pinned_node.is_none_or(|id| id == node.id)
             && rules.violation(node).is_none()
             && data.iter().all(|one| one.allows(node.id))
     }));
+    let lacks_image = |node: &Node| {
+        matches!(rules.violation(node), Some(Violation::Image(_)))
+            && data.iter().all(|one| one.allows(node.id))
+    };
     let pinned = data.iter().filter(|one| one.only.is_some());
     let volume = pinned.filter_map(|one| store.volume(one.record?)).min_by_key(|one| one.is_path());
     let step = match nodes.iter().find_map(|node| unavailable_node(node)) {
         Some(step) if nodes.iter().all(|node| unavailable_node(node).is_some()) => step,
         Some(step) => {
             format!("{step} If that is not enough: {}", capacity(task).unwrap_or(&see_error))
+        }
+        None if nodes.is_empty() && store.nodes().any(|node| lacks_image(node)) => {
+            "Deploy an image that supports the node's platform, or add a node that can run it."
+                .to_owned()
         }
         None if nodes.is_empty() => {
             "Change the service's constraints or platform, or label a node \

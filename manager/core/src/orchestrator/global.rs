@@ -10,7 +10,7 @@ use super::slots::{DesiredSlots, Slots};
 use super::{slot_storage, stopped};
 use crate::clock_random::Context;
 use crate::colocation::ProviderNodes;
-use crate::placement::PlacementRules;
+use crate::placement::{PlacementRules, Violation};
 use crate::store::{Changes, Node, Service, Slot, Store, Task};
 use crate::volume::mounts;
 
@@ -29,8 +29,13 @@ impl<'a> Eligibility<'a> {
         let Some(task) = &service.spec.task else { return Self::default() };
         let project = mounts::of_task(task).filter(|mount| !mount.node_id.is_empty());
         let project_nodes = project.map(|mount| Some(store.host(&mount.node_id)?.id)).collect();
+        let mut rules = PlacementRules::for_service(service);
+        // An image that suits no node must stall its update, rather than remove every task.
+        if store.nodes().all(|node| rules.violation(node).is_some()) {
+            rules = PlacementRules::from_spec(task);
+        }
         Self {
-            rules: PlacementRules::from_spec(task),
+            rules,
             hosts: ProviderNodes::for_spec(store, task),
             project_nodes,
         }
@@ -137,7 +142,11 @@ pub(super) fn stop_reason(store: &Store, service: &Service, node: Option<NodeId>
     let Eligibility { rules, hosts, .. } = Eligibility::for_service(store, service);
     let node = node.and_then(|node| store.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain);
-    let fit = node.filter(|node| rules.violation(node).is_none());
+    let violation = node.and_then(|node| rules.violation(node));
+    if let Some(Violation::Image(platforms)) = &violation {
+        return format!("node cannot run an image for {platforms}");
+    }
+    let fit = node.filter(|_| violation.is_none());
     match fit.and_then(|node| hosts.missing_on(node.id)) {
         _ if is_drained => "node is drained".to_owned(),
         Some(other) => format!("node no longer has a task of co-located service {other}"),

@@ -94,7 +94,7 @@ pub fn single_node_notes(store: &Store) -> Vec<String> {
         }
         let others = || store.nodes().filter(is_available).filter(|other| other.id != node.id);
         others().next()?;
-        let (name, rules) = (&service.spec.name, PlacementRules::from_spec(service.spec.task()));
+        let (name, rules) = (&service.spec.name, PlacementRules::for_service(service));
         let can_spread =
             can_rebalance(store, service) && others().any(|other| rules.violation(other).is_none());
         let text = format!("all {replicas} replicas of {name} are on node {}", node.spec.name);
@@ -116,7 +116,7 @@ struct Distribution<'a> {
 
 impl<'a> Distribution<'a> {
     fn for_service(store: &'a Store, service: &'a Service, now: SystemTime) -> Self {
-        let rules = PlacementRules::from_spec(&service.task_spec());
+        let rules = PlacementRules::for_service(service);
         let needs_encryption = crate::encryption::is_needed_by(store, &service.task_spec());
         let fits = |node: &&Arc<Node>| {
             node.status.state() == NodeState::Ready

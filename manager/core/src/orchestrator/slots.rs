@@ -122,7 +122,7 @@ impl EvictionRules {
         match rules.violation(store.node(task.node?)?)? {
             Violation::Constraint(text) => Some(Eviction::ConstraintViolated(text)),
             // A task that is already on the node is not evicted for its platform.
-            Violation::Platform => None,
+            Violation::Platform | Violation::Image(_) => None,
         }
     }
 }

@@ -109,7 +109,7 @@ pub(super) fn for_service(store: &Store, service: ServiceId) -> Vec<ColocatedSer
             service: sharer.id,
             slots,
             follows: followers.contains(sharer.spec.name.as_str()),
-            rules: PlacementRules::from_spec(task),
+            rules: PlacementRules::for_service(sharer),
             volumes: shared_data(store, sharer, task),
             reserved: Amounts::reserved(task),
             generic: task.generic_reservations.clone(),

@@ -22,6 +22,7 @@ pub(super) enum Rejection {
     LogRetention,
     Outdated,
     Platform,
+    Image(String),
     Cpu,
     Memory,
     Pids,
@@ -41,6 +42,7 @@ impl From<Violation> for Rejection {
         match violation {
             Violation::Constraint(text) => Self::Constraint(text),
             Violation::Platform => Self::Platform,
+            Violation::Image(platforms) => Self::Image(platforms),
         }
     }
 }
@@ -65,6 +67,7 @@ impl Rejection {
                 format!("{} unschedulable ({what})", verb("is", "are"))
             }
             Self::Platform => format!("{} on an unsupported platform", verb("is", "are")),
+            Self::Image(platforms) => format!("cannot run an image for {platforms}"),
             Self::Encryption => "cannot encrypt network traffic".to_owned(),
             Self::LogRetention => {
                 format!("{} an upgrade for the log retention options", verb("needs", "need"))

@@ -20,7 +20,7 @@ pub(crate) fn relocation_refusal(
         |service: &str, rejection: Rejection| Some((service.to_owned(), rejection.predicate(1)));
     // A service that is scaled to 0 has no tasks.
     for service in services {
-        if let Some(violation) = PlacementRules::from_spec(&service.task_spec()).violation(node) {
+        if let Some(violation) = PlacementRules::for_service(service).violation(node) {
             return refusal(&service.spec.name, violation.into());
         }
     }

@@ -120,7 +120,7 @@ impl TaskGroup {
             spec_version: task.spec_version,
             spec: Arc::clone(&task.spec),
             ports: task.ports.clone(),
-            rules: PlacementRules::from_spec(&task.spec),
+            rules: PlacementRules::for_task(store, task),
             needs_encryption: crate::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,

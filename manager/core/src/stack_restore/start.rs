@@ -12,6 +12,7 @@ use crate::clock_random::Context;
 use crate::deploy::DeployError;
 use crate::lookup;
 use crate::orchestrator::finished_work;
+use crate::placement::image_platforms;
 use crate::restore_point::{RestorePoint, VolumePoint};
 use crate::stack_history::{self, RollbackOptions, applied};
 use crate::store::{Change, Changes, Meta, Object, Restore, Service, Store, Volume};
@@ -63,7 +64,9 @@ pub fn start(
         status.warnings.extend(constraints::adapt(store, spec, fallback));
     }
     // The volumes must suit the services of the restored revision, which do not exist yet.
-    let next = applied(store, &commit::deploy(store, &status, &plan, context)?)?;
+    let mut deploy = commit::deploy(store, &status, &plan, context)?;
+    image_platforms::record(store, &point.image_platforms, &mut deploy);
+    let next = applied(store, &deploy)?;
     status.changes = stack_history::describe_changes(store, &next, name);
     let mut fills = Vec::new();
     for saved in &point.volumes {

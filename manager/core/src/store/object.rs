@@ -159,6 +159,8 @@ pub struct Service {
     pub untrusted_tag: bool,
     /// The images in the service's revisions that a deployer chose, and what they may resolve to.
     pub image_limits: Vec<shoal_proto::v1::ImageLimit>,
+    /// The platforms of the images in the service's revisions, as far as they were looked up.
+    pub image_platforms: Vec<shoal_proto::v1::ImagePlatforms>,
 }
 
 /// Returns the custom container name, which applies in addition to `NAME.SLOT`.

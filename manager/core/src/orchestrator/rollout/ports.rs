@@ -66,7 +66,7 @@ pub fn port_rollback_hint(store: &Store, awaited: &RolloutTarget) -> Option<Stri
 /// Returns an unschedulable task whose host-mode port another service holds on one of its nodes.
 fn waiting_task<'a>(store: &'a Store, service: &Service) -> Option<&'a Task> {
     let is_blocked = |task: &Task| {
-        let rules = PlacementRules::from_spec(&task.spec);
+        let rules = PlacementRules::for_task(store, task);
         let nodes = store.nodes().filter(|node| {
             task.pinned_node.is_none_or(|id| id == node.id) && rules.violation(node).is_none()
         });
