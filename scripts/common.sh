@@ -266,11 +266,16 @@ shoal_version() { sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml; }
 
 host_triple() { rustc -vV | sed -n 's/^host: //p'; }
 
+# Prints the URL of this host's package mirror, and its release.
+debian_mirror() {
+    apt-get indextargets --format '$(REPO_URI) $(CODENAME) $(COMPONENT)' 'Created-By: Packages' |
+        sed -n 's/^\(.*\) main$/\1/p' | grep -v -e '-security' -e '-updates' | head -1
+}
+
 # debian ROOT OPTION...: bootstraps a minimal system with this host's mirror and release.
 debian() {
     local mirror release log
-    read -r mirror release < <(apt-get indextargets --format '$(REPO_URI) $(CODENAME) $(COMPONENT)' \
-        'Created-By: Packages' | sed -n 's/^\(.*\) main$/\1/p' | grep -v -e '-security' -e '-updates' | head -1)
+    read -r mirror release < <(debian_mirror)
     say "bootstrapping $release from $mirror"
     as_root rm -rf "$1"
     log=$(as_root debootstrap --variant=minbase "${@:2}" "$release" "$1" "$mirror" 2>&1) ||

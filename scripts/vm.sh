@@ -15,6 +15,7 @@
 # SHOAL_PROFILE=release: use release binaries. SHOAL_VM_TIMEOUT: timeout in seconds (1800).
 cd "$(dirname "$0")/.."
 . scripts/common.sh
+. scripts/vm-disk.sh
 
 case ${1:-} in
 '' | runtime | example | isolation | network | volumes | encryption | docker | boot) ;;
@@ -178,19 +179,7 @@ mkdir -p "$root/usr/lib/modules"
 cp -r "$dir/kernel/usr/lib/modules/$version" "$root/usr/lib/modules/"
 find "$root/usr/lib/modules" -path '*kernel/drivers/*' ! -path '*drivers/net/*' ! -path '*virtio*' -type f -delete
 busybox depmod -b "$root" "$version"
-rm -f "$dir/disk"
-LD_LIBRARY_PATH=$(library_path "$programs") MKE2FS_CONFIG=$programs/etc/mke2fs.conf \
-    "$programs/usr/sbin/mke2fs" -q -t ext4 -d "$root" -E root_owner=0:0 "$dir/disk" 6G
-
-# The initramfs contains only the modules needed to mount the disk.
-rm -rf "$dir/first"
-mkdir -p "$dir/first"/{bin,dev,proc,new,"lib/modules/$version"}
-cp -L "$(command -v busybox)" "$dir/first/bin/busybox"
-install -m 755 scripts/vm-init.sh "$dir/first/init"
-(cd "$root/usr" && find lib/modules -name 'virtio*.ko*' -o -name 'ext4.ko*' -o -name 'jbd2.ko*' -o -name 'mbcache.ko*' -o -name 'crc*.ko*') |
-    while read -r module; do install -D "$root/usr/$module" "$dir/first/$module"; done
-busybox depmod -b "$dir/first" "$version"
-(cd "$dir/first" && find . | cpio -o -H newc --quiet) | gzip -1 >"$dir/initrd.gz"
+pack_disk "$root" "$version" "$(command -v busybox)" "$dir"
 
 while
     say "booting"

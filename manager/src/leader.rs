@@ -12,7 +12,9 @@ use shoal_core::raft_membership;
 use shoal_core::store::{Change, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
-use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, BackupRun, BackupSource, SavedState};
+use shoal_proto::v1::{
+    BackupRun, BackupSource, ImagePlatforms, InspectRemoteImageRequest, SavedState,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -166,9 +168,9 @@ impl Environment for ManagerEnvironment {
         self.dispatcher.heartbeats()
     }
 
-async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
-crate::platform_lookup::run(&self.credentials, &self.raft.store(), vec![request]).await
-}
+    async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
+        crate::platform_lookup::run(&self.credentials, &self.raft.store(), vec![request]).await
+    }
 
     async fn probe_backups(&self, store: &Store) -> Result<(), RunError> {
         crate::state_backups::probe(&self.credentials, store).await

@@ -29,10 +29,12 @@ use shoal_core::ingress::certificates::{Attempt, Failure, IssuedCertificate};
 use shoal_core::store::{Change, Changes, Notifier, Store};
 use shoal_core::volume_operation::backup::check;
 use shoal_core::volume_operation::backup::run::RunError;
-use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, BackupRun, SavedState};
+use shoal_proto::v1::{BackupRun, ImagePlatforms, InspectRemoteImageRequest, SavedState};
 
 use crate::raft::{Commit, MemberChange, Members, ProposeError, PublishedState};
-use crate::{alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup};
+use crate::{
+    alerts, backup_checks, ca_rotation, certificates, encryption, membership, platform_lookup,
+};
 pub(crate) use jobs::Jobs;
 
 /// Creates the leader's loops. Each future runs one loop, and returns when leadership is lost.

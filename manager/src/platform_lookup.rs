@@ -57,9 +57,11 @@ pub(crate) async fn run(
     let lookups = stream::iter(requests).map(|request| async move {
         let image = request.reference.clone();
         let call = async {
-            let (node, path) = (own_node(credentials, store)?, "/shoal.v1.Images/InspectRemoteImage");
+            let (node, path) =
+                (own_node(credentials, store)?, "/shoal.v1.Images/InspectRemoteImage");
             let channel = node_client::connect(credentials, node, path).await?;
-            let found = ImagesClient::new(channel).inspect_remote_image(request).await?.into_inner();
+            let found =
+                ImagesClient::new(channel).inspect_remote_image(request).await?.into_inner();
             match found.encoded_len() <= MAX_RESULT_BYTES {
                 true => Ok(found.platforms),
                 false => Err(Status::out_of_range("the image lists too many platforms")),

@@ -18,6 +18,7 @@ mod hosts;
 mod ingress_updates;
 mod laptop;
 mod move_faults;
+mod other_platforms;
 mod outage_alerts;
 mod path_alert;
 mod peer_crash;

@@ -63,8 +63,9 @@ pub(crate) fn platform() -> Platform {
 /// Describes the mismatch if this node's CPU cannot run images for `image`.
 pub(crate) fn platform_mismatch(image: &Platform) -> Option<String> {
     let host = Platform::host();
-    (*image != host && !platform().runs(image))
-        .then(|| format!("the image's platform ({image}) does not match the node's platform ({host})"))
+    (*image != host && !platform().runs(image)).then(|| {
+        format!("the image's platform ({image}) does not match the node's platform ({host})")
+    })
 }
 
 /// CPU flags that each amd64 level adds to the previous one (x86-64 psABI, "Micro-Architecture

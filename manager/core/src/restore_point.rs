@@ -161,7 +161,7 @@ impl RestorePoint {
             revision: stack_history::as_running(store, stack)?,
             volumes: Vec::new(),
             images: Vec::new(),
-image_platforms: Vec::new(),
+            image_platforms: Vec::new(),
             warnings: Vec::from_iter(run::uncovered(store, stack)),
         })
     }

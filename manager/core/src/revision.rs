@@ -92,7 +92,7 @@ pub fn initial(
         registry_auth: None,
         untrusted_tag: false,
         image_limits: Vec::new(),
-image_platforms: Vec::new(),
+        image_platforms: Vec::new(),
     };
     if service.is_job() && !is_scheduled {
         begin_run(&mut service, context);

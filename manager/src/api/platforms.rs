@@ -29,7 +29,10 @@ impl FoundPlatforms {
 
 impl Api {
     /// Looks up the images of `services`, unless all nodes have the same platform.
-    pub(super) async fn look_up_platforms(&self, services: Vec<RequestedService<'_>>) -> FoundPlatforms {
+    pub(super) async fn look_up_platforms(
+        &self,
+        services: Vec<RequestedService<'_>>,
+    ) -> FoundPlatforms {
         let (store, mut found) = (self.shared.raft.store(), FoundPlatforms::default());
         if !image_platforms::are_needed(&store) {
             return found;

@@ -40,7 +40,7 @@ impl Api {
     ) -> Result<CreateServiceResponse, Status> {
         let CreateServiceRequest { spec: requested, registry_auth } = request;
         let spec = spec(requested)?;
-let platforms = self.look_up_platforms(vec![(&spec, registry_auth.clone())]).await;
+        let platforms = self.look_up_platforms(vec![(&spec, registry_auth.clone())]).await;
         let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let created = deploy::create_service(store, spec.clone(), context, changes);
@@ -54,8 +54,8 @@ let platforms = self.look_up_platforms(vec![(&spec, registry_auth.clone())]).awa
                     changes,
                 );
                 let mut warnings = self.check_writers(store, context, changes)?;
-warnings.extend(platforms.record(store, changes));
-Ok((id, warnings))
+                warnings.extend(platforms.record(store, changes));
+                Ok((id, warnings))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());
@@ -70,7 +70,7 @@ Ok((id, warnings))
         let UpdateServiceRequest { service: name, version, spec: requested, registry_auth } =
             request;
         let requested = spec(requested)?;
-let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]).await;
+        let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]).await;
         let ((id, mut warnings), store) = self
             .change(|store, context, changes| {
                 let service = lookup::service(store, &name).map_err(not_found)?;
@@ -87,8 +87,8 @@ let platforms = self.look_up_platforms(vec![(&requested, registry_auth.clone())]
                     changes,
                 );
                 let mut warnings = self.check_writers(store, context, changes)?;
-warnings.extend(platforms.record(store, changes));
-Ok((service.id, warnings))
+                warnings.extend(platforms.record(store, changes));
+                Ok((service.id, warnings))
             })
             .await?;
         let service = store.service(id).map(|service| (&**service).into());

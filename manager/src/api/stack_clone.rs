@@ -17,9 +17,10 @@ impl Api {
         let mut point = None;
         if request.from_backup || request.at.is_some() || !request.backup_id.is_empty() {
             stack_clone::check_name(&self.store().await?, &request.name).map_err(to_status)?;
-            let mut found = self.restore_point(&request.stack, request.at, &request.backup_id).await?;
+            let mut found =
+                self.restore_point(&request.stack, request.at, &request.backup_id).await?;
             self.restore_images(&found).await?;
-self.look_up_restored_platforms(&mut found).await;
+            self.look_up_restored_platforms(&mut found).await;
             point = Some(found);
         }
         let point = point.as_ref();

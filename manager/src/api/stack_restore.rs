@@ -37,7 +37,10 @@ impl Api {
         let deployer = self.user.as_ref().filter(|user| !user.is_admin());
         let requester =
             Requester { author: self.author(), access: deployer.map(|one| &one.access) };
-        let start = |point: &RestorePoint, store: &Store, context: &mut Context<'_>, changes: &mut Changes| {
+        let start = |point: &RestorePoint,
+                     store: &Store,
+                     context: &mut Context<'_>,
+                     changes: &mut Changes| {
             stack_restore::start(store, (point, &request.node), requester, context, changes)
                 .map_err(|error| match (error, deployer) {
                     (RestoreError::Denied(denied), Some(user)) => denied_status(denied, user),
@@ -60,6 +63,6 @@ impl Api {
         }
         self.restore_images(&point).await?;
         self.look_up_restored_platforms(&mut point).await;
-Ok(self.change(|store, context, changes| start(&point, store, context, changes)).await?.0)
+        Ok(self.change(|store, context, changes| start(&point, store, context, changes)).await?.0)
     }
 }

@@ -300,7 +300,7 @@ impl Api {
         };
         let committed = self.change(|store, context, changes| {
             let mut summary = change.decide(store, context, changes)?;
-summary.warnings.extend(platforms.record(store, changes));
+            summary.warnings.extend(platforms.record(store, changes));
             let undo = stack_history::record(store, change.stack(), cause, context, changes);
             let undone = drift::record_deploy(
                 store,
@@ -340,7 +340,7 @@ summary.warnings.extend(platforms.record(store, changes));
             let (mut random, mut changes) = (random::bits, Changes::default());
             let context = &mut Context { now: SystemTime::now(), random: &mut random };
             let mut summary = change.decide(&store, context, &mut changes)?;
-summary.warnings.extend(platforms.record(&store, &mut changes));
+            summary.warnings.extend(platforms.record(&store, &mut changes));
             api.authorize_changes(&store, &mut changes)?;
             let is_rollback = change.restored().is_some();
             let options = PlanOptions { source: change.source(), is_rollback, reveal };

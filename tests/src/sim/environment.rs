@@ -20,7 +20,9 @@ use shoal_manager::loops::{self, Environment, NotifyError};
 use shoal_manager::raft::{
     Command, Commit, MemberChange, Members, ProposeError, PublishedState, Reply,
 };
-use shoal_proto::v1::{ImagePlatforms, InspectRemoteImageRequest, BackupRun, KeyPairPem, SavedState};
+use shoal_proto::v1::{
+    BackupRun, ImagePlatforms, InspectRemoteImageRequest, KeyPairPem, SavedState,
+};
 use tokio::sync::oneshot;
 
 use super::{FAULT_DURATION, HostId, Rng, Time, World};
@@ -176,9 +178,9 @@ impl Environment for SimEnvironment {
         }
     }
 
-async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
-vec![ImagePlatforms { image: request.reference, platforms: Vec::new() }]
-}
+    async fn look_up_platforms(&self, request: InspectRemoteImageRequest) -> Vec<ImagePlatforms> {
+        vec![ImagePlatforms { image: request.reference, platforms: Vec::new() }]
+    }
 
     async fn probe_backups(&self, _: &Store) -> Result<(), RunError> {
         Ok(())

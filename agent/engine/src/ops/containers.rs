@@ -146,8 +146,10 @@ impl ContainerOps {
         let has_platform = request.platform.is_some();
         let container = self.standalone.create(request, &caller).await?;
         let image = self.node().images.platform_of(&container.record().image_id);
-        let mismatch = image.filter(|_| !has_platform).and_then(|image| crate::host::platform_mismatch(&image));
-let mismatch = mismatch.map(|text| format!("{text}; select one with --platform"));
+        let mismatch = image
+            .filter(|_| !has_platform)
+            .and_then(|image| crate::host::platform_mismatch(&image));
+        let mismatch = mismatch.map(|text| format!("{text}; select one with --platform"));
         let config = container.record().config.unwrap_or_default();
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();

@@ -282,9 +282,9 @@ pub(super) async fn start(
     started.map(|started| started.pid).map_err(|error| match error {
         StartError::Setup(_) if is_unwanted(&desired.borrow()) => TaskError::Shutdown,
         StartError::Exec { code, message } => match host::platform_mismatch(&image.platform) {
-Some(mismatch) => TaskError::Failed(format!("{mismatch}: {message}"), code),
-None => TaskError::Failed(message, code),
-},
+            Some(mismatch) => TaskError::Failed(format!("{mismatch}: {message}"), code),
+            None => TaskError::Failed(message, code),
+        },
         StartError::Setup(message) => TaskError::Rejected(message),
     })
 }

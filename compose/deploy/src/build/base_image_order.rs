@@ -56,7 +56,12 @@ fn referenced_images<C>(job: &Job<C>) -> BTreeSet<String> {
     images
 }
 
-fn images_for_platform<C>(job: &Job<C>, file: &Dockerfile, build_platform: &str, target_platform: String) -> BTreeSet<String> {
+fn images_for_platform<C>(
+    job: &Job<C>,
+    file: &Dockerfile,
+    build_platform: &str,
+    target_platform: String,
+) -> BTreeSet<String> {
     let spec = &job.spec;
     let options = PlanOptions {
         target: Some(spec.target.clone()).filter(|target| !target.is_empty()),
@@ -100,7 +105,8 @@ mod tests {
     #[test]
     fn order_does_not_depend_on_the_platform_of_the_client() {
         let base = |tag| job(tag, "FROM busybox\n");
-        let mut jobs = [job("app", "FROM base:$TARGETARCH\n"), base("base:amd64"), base("base:arm64")];
+        let mut jobs =
+            [job("app", "FROM base:$TARGETARCH\n"), base("base:amd64"), base("base:arm64")];
         add_dependencies(&mut jobs);
         assert_eq!(jobs[0].needs.len(), 2);
     }

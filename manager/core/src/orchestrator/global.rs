@@ -34,11 +34,7 @@ impl<'a> Eligibility<'a> {
         if store.nodes().all(|node| rules.violation(node).is_some()) {
             rules = PlacementRules::from_spec(task);
         }
-        Self {
-            rules,
-            hosts: ProviderNodes::for_spec(store, task),
-            project_nodes,
-        }
+        Self { rules, hosts: ProviderNodes::for_spec(store, task), project_nodes }
     }
 
     fn fits(&self, node: &Node, has_task: bool) -> bool {

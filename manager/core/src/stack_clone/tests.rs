@@ -241,7 +241,7 @@ fn backup_that_lacks_a_covered_volume_is_refused() {
     deploy(&mut cluster, spec).unwrap();
     write(&mut cluster, "pgdata", None);
     let point = RestorePoint {
-image_platforms: Vec::new(),
+        image_platforms: Vec::new(),
         backup: None,
         store: cluster.store.clone(),
         revision: stack_history::as_running(&cluster.store, "live").unwrap(),

@@ -85,7 +85,7 @@ impl Site {
             VolumePoint { volume: site.volume(name), job, created_at: None }
         });
         let point = RestorePoint {
-image_platforms: Vec::new(),
+            image_platforms: Vec::new(),
             backup: Some(BackupSummary::default()),
             store: site.0.store.clone(),
             revision: stack_history::as_running(&site.0.store, "app").unwrap(),

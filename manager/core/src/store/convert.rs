@@ -142,7 +142,7 @@ impl From<&Service> for v1::Service {
             job: Some(service.job.clone()),
             untrusted_tag: service.untrusted_tag,
             image_limits: service.image_limits.clone(),
-image_platforms: service.image_platforms.clone(),
+            image_platforms: service.image_platforms.clone(),
             registry_auth_id: text_of(&service.registry_auth),
         }
     }
@@ -175,7 +175,7 @@ impl TryFrom<v1::Service> for Service {
             job: service.job.unwrap_or_default(),
             untrusted_tag: service.untrusted_tag,
             image_limits: service.image_limits,
-image_platforms: service.image_platforms,
+            image_platforms: service.image_platforms,
             registry_auth: optional(&service.registry_auth_id, |text| Ok(text.parse()?))?,
         })
     }

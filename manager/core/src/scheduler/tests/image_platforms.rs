@@ -1,6 +1,8 @@
 //! Tests placement in a cluster that mixes architectures.
 
-use shoal_proto::v1::{ImageOrigin, ImagePlatforms, PullPolicy, ServiceMode, service_mode};
+use shoal_proto::v1::{
+    ClusterState, ImageOrigin, ImagePlatforms, PullPolicy, ServiceMode, service_mode,
+};
 
 use super::*;
 use crate::orchestrator::{LeaderState, reconcile_service};
@@ -20,6 +22,8 @@ fn found(names: &str) -> Vec<ImagePlatforms> {
 /// Returns a cluster with one node for each platform, and a service that is not yet part of it.
 fn setup(nodes: &str, image: Option<&str>) -> (Cluster, Service) {
     let mut cluster = Cluster::default();
+    let state = ClusterState { protocol: shoal_proto::PROTOCOL_VERSION, ..Default::default() };
+    cluster.put(crate::store::Cluster { meta: Default::default(), state });
     for (number, platform) in (1..).zip(platforms(nodes)) {
         let mut node = node(number);
         node.spec.name = format!("n{number}");
