@@ -119,7 +119,9 @@ pub(crate) fn index(images: &[(&str, &TestImage)]) -> Vec<u8> {
         .iter()
         .map(|(architecture, built)| {
             let mut entry = descriptor(MANIFEST, &built.manifest);
-            entry["platform"] = json!({"os": "linux", "architecture": architecture});
+            // An attestation has the platform unknown/unknown.
+            let os = if *architecture == "unknown" { "unknown" } else { "linux" };
+            entry["platform"] = json!({"os": os, "architecture": architecture});
             entry
         })
         .collect();

@@ -38,7 +38,12 @@ pub(super) fn page(
     page.section("Tasks", |page| task_counts(page, service, spec, counts));
     page.section("Schedule", |page| schedule(page, service, spec));
     page.section("Update Status", |page| update_status(page, service));
-    page.section("Placement", |page| placement(page, task));
+    page.section("Placement", |page| {
+        placement(page, task);
+        let image =
+            service.image_platforms.iter().filter(|one| one.image == task.container().image);
+        page.list("Image Platforms", image.flat_map(|one| &one.platforms).map(ToString::to_string));
+    });
     page.section("Update Config", |page| rollout(page, spec.update.as_ref()));
     page.section("Rollback Config", |page| rollout(page, spec.rollback.as_ref()));
     page.section("Restart Policy", |page| restart(page, task));

@@ -92,6 +92,17 @@ export function ServiceSettings({ service: { spec } }: { service: Service }) {
       <Property name="Constraints">
         <Tags values={task.placement?.constraints ?? []} />
       </Property>
+      {service.imagePlatforms
+        .filter(({ image }) => image === container.image)
+        .map(({ image, platforms }) => (
+          <Property key={image} name="Image platforms">
+            <Tags
+              values={platforms.map(({ os, architecture, variant }) =>
+                [os, architecture, variant].filter(Boolean).join("/"),
+              )}
+            />
+          </Property>
+        ))}
       <Property name="Restart condition">
         {sentenceCase(RestartCondition[task.restart?.condition ?? RestartCondition.ANY])}
       </Property>
