@@ -78,6 +78,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     // Until here a signal ends the process, so that Ctrl-C works at the token prompt.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut power_off = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
     let (docker_api, docker_sockets, _docker_files) = DockerServer::bind(&config)?;
     let node = open_node(&config, &identity, listen, advertised.clone(), docker_sockets).await?;
     let managers = Managers::new(advertised.clone());
@@ -184,11 +185,19 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     };
     let host_state = tokio::sync::OnceCell::new();
     let is_host_shutdown = || host_state.get_or_init(systemd::is_shutting_down);
-    // The session keeps running during the announcement.
+    let host_shutdown = shutdown::HostShutdown { node: &node, tasks: &tasks, standalone: &standalone, managers: &managers, role: &role };
+    // The session and the manager keep running until this has finished.
     let terminated = async {
-        terminate.recv().await;
-        if !*is_host_shutdown().await {
-            managers.announce_restart().await;
+        tokio::select! {
+            _ = terminate.recv() => {}
+            // Other init systems report a host shutdown with this signal.
+            _ = power_off.recv() => {
+                host_state.get_or_init(|| async { true }).await;
+            }
+        }
+        match *is_host_shutdown().await {
+            true => host_shutdown.run().await,
+            false => managers.announce_restart().await,
         }
     };
     let result = tokio::select! {
@@ -213,11 +222,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     if let Err(error) = node.images.flush().await {
         tracing::error!(%error, "cannot sync images to disk; recent images may be lost if the host shuts down");
     }
-    let tasks = tasks.lock().await;
     if *is_host_shutdown().await {
-        shutdown::stop_containers(&tasks, &standalone).await;
+        // A client may have started a container in the meantime.
+        host_shutdown.stop_containers().await;
     } else {
-        close(&config, &node, &tasks, &standalone).await;
+        close(&config, &node, &*tasks.lock().await, &standalone).await;
     }
     node.log_shipper.shutdown().await;
     result.map(|()| if restart.is_cancelled() { Exit::Restart } else { Exit::Stop })

@@ -104,7 +104,12 @@ pub(crate) async fn hand_over(raft: &Raft) {
     let wanted = raft_membership::desired_members(&raft.store());
     let voters = raft.members().voters;
     let fit = |id: &&u64| **id != own && caught_up.contains(id) && wanted.contains(id);
-    let Some(successor) = voters.iter().find(fit) else { return };
+    let store = raft.store();
+    let is_stopping = |id: &&u64| {
+        let mut stopping = store.nodes().filter(|node| node.has_announced_stop());
+        stopping.any(|node| node.raft_id.is_some_and(|own| own.get() == **id))
+    };
+    let Some(successor) = voters.iter().filter(fit).min_by_key(is_stopping) else { return };
     raft.transfer_leadership(*successor);
     // If the transfer times out, the other managers hold an election instead.
     let _ = tokio::time::timeout(TRANSFER_TIMEOUT, raft.deposed()).await;

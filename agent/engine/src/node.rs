@@ -35,7 +35,7 @@ use shoal_ingress::Ingress;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
-    GenericResource, LogDriver, NodeDescription, NodeWarnings, Peer, Task, Ulimit,
+    GenericResource, HostShutdownStep, LogDriver, NodeDescription, NodeWarnings, Peer, Task, Ulimit,
     UnschedulableReason, VolumeStep,
 };
 use shoal_runtime::Runtime;
@@ -149,6 +149,8 @@ pub struct Shared {
     /// Why this node accepts no new tasks, or `None` if it accepts them.
     pub unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
+    /// The steps of the tasks whose turn to stop has come, or `None` unless the host shuts down.
+    pub(crate) host_shutdown: watch::Sender<Option<BTreeMap<String, HostShutdownStep>>>,
     /// Tasks that are no longer assigned to this node but have not exited yet.
     pub(crate) leaving: Mutex<BTreeMap<String, Task>>,
 }

@@ -5,6 +5,7 @@ mod cleanup;
 mod container;
 mod events;
 mod fencing;
+mod host_shutdown;
 pub(crate) mod mount_changes;
 mod orphaned;
 mod project_files;
@@ -20,14 +21,13 @@ mod volumes_from;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use shoal_proto::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tracing::{Instrument, Span};
 
 pub(crate) use assignments::{Assigned, mtu};
@@ -96,6 +96,7 @@ pub struct Tasks {
     node: Node,
     assigned: Assigned,
     workers: BTreeMap<String, Worker>,
+    shutdown: Option<host_shutdown::Progress>,
 }
 
 struct Worker {
@@ -113,7 +114,7 @@ impl Worker {
 impl Tasks {
     /// Creates an empty set of tasks. See [`Self::resume`].
     pub fn new(node: Node) -> Self {
-        Self { node, assigned: Assigned::default(), workers: BTreeMap::new() }
+        Self { node, assigned: Assigned::default(), workers: BTreeMap::new(), shutdown: None }
     }
 
     /// Resumes the assignments saved by the previous run.
@@ -201,12 +202,18 @@ impl Tasks {
         self.save();
         volume_claims::apply_records(&self.node, self.assigned.volumes().clone()).await;
         // Steps rely on the records to keep containers off their volumes, so they come second.
-        let steps = self.assigned.volume_steps();
+        let steps = self.assigned.volume_steps().filter(|_| self.shutdown.is_none());
         if *self.node.volume_steps.borrow() != steps {
             self.node.volume_steps.send_replace(steps);
         }
         for (id, task) in self.assigned.tasks() {
             match self.workers.get(id) {
+                // A host shutdown must not start a task or cancel its stop.
+                Some(worker) if self.shutdown.is_some() => {
+                    if storage_reuse::desired(task) > TaskState::Running {
+                        worker.desired.send_replace(storage_reuse::desired(task));
+                    }
+                }
                 Some(worker) => {
                     worker.desired.send_replace(storage_reuse::desired(task));
                 }
@@ -269,27 +276,6 @@ impl Tasks {
             node.ingress_drain.remove(&id);
             cleanup::purge(&node, &id).await;
         });
-    }
-
-    /// Stops all task containers for a host shutdown. The managers handle their slots as after a
-    /// crash.
-    pub fn stop_all(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            let mut stops = JoinSet::new();
-            for worker in self.running() {
-                worker.handle.abort();
-                let (node, task) = (self.node.clone(), worker.task.clone());
-                stops.spawn(async move { stop::stop(&node, &task, None, None).await });
-            }
-            while stops.join_next().await.is_some() {}
-        })
-    }
-
-    /// Returns the longest time that stopping any running task can take.
-    pub fn max_stop_duration(&self) -> Duration {
-        let specs =
-            self.running().filter_map(|worker| worker.task.spec.as_ref()?.container.as_ref());
-        specs.map(crate::container::max_stop_duration).max().unwrap_or_default()
     }
 
     fn running(&self) -> impl Iterator<Item = &Worker> {

@@ -21,6 +21,11 @@ impl ExitStatus {
         dir.join("exit")
     }
 
+    /// Returns the path of the file whose existence shows that the shim itself has received SIGTERM.
+    pub(crate) fn terminated_path(dir: &Path) -> PathBuf {
+        dir.join("terminated")
+    }
+
     /// Encodes the status as `CODE SIGNAL OOM NANOSECONDS`.
     pub(crate) fn encode(&self) -> String {
         let since = self.finished_at.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -384,6 +384,13 @@ impl Runtime {
         self.check_exists(id).is_ok()
     }
 
+    /// Returns whether the container's shim has received SIGTERM, which init sends to all remaining
+    /// processes at a shutdown. The record survives a soft reboot.
+    #[must_use]
+    pub fn was_terminated(&self, id: &str) -> bool {
+        self.exists(id) && ExitStatus::terminated_path(&self.dir(id)).exists()
+    }
+
     /// Returns the container's current state.
     ///
     /// # Errors

@@ -301,7 +301,10 @@ impl<'a> Shim<'a> {
                 self.accept();
             }
             if has(Token::Signals) {
-                let _ = wait_for_signals(&self.signals);
+                if wait_for_signals(&self.signals).contains(&libc::SIGTERM) {
+                    // Without the file, the exit counts as the container's own.
+                    let _ = fs::File::create(ExitStatus::terminated_path(&self.settings.dir));
+                }
                 if let Some(end) = self.reap() {
                     return self.finish(end);
                 }

@@ -102,8 +102,8 @@ impl Managers {
         self.shared.membership.subscribe()
     }
 
-    /// Subscribes to the restart announcement, which the session reports instead of any other
-    /// condition.
+    /// Subscribes to the announcement of a restart or host shutdown, which the session reports
+    /// instead of any other condition.
     pub(crate) fn announcement(&self) -> watch::Receiver<Option<UnschedulableReason>> {
         self.shared.announcement.subscribe()
     }
@@ -111,8 +111,7 @@ impl Managers {
     /// Tells the managers that the agent stops while its containers keep running, and waits briefly
     /// for their confirmation.
     pub(crate) async fn announce_restart(&self) {
-        let mut membership = self.membership();
-        let is_useful = membership.borrow().as_ref().is_some_and(|known| {
+        let is_useful = self.membership().borrow().as_ref().is_some_and(|known| {
             // No other node could mark the only manager down.
             let is_only_manager = known.role() == NodeRole::Manager && known.manager_ids.len() == 1;
             Feature::RestartAnnouncements.is_in(known.cluster_protocol) && !is_only_manager
@@ -122,11 +121,34 @@ impl Managers {
         }
         let reason = NodeCondition::Restarting
             .with_message("the agent stopped cleanly, and its containers keep running");
+        self.announce(reason).await;
+    }
+
+    /// Tells the managers that the host shuts down, and waits briefly for their confirmation.
+    pub(crate) async fn announce_host_shutdown(&self) {
+        let protocol = self.membership().borrow().as_ref().map(|known| known.cluster_protocol);
+        let message = "the node stops its containers and is expected to return";
+        if protocol.is_some_and(|one| Feature::HostShutdowns.is_in(one)) && !self.is_removed() {
+            self.announce(NodeCondition::HostShutdown.with_message(message)).await;
+        } else {
+            // Older managers at least keep replacements off this node.
+            let reason = NodeCondition::Unspecified.with_message("the host is shutting down");
+            self.shared.announcement.send_replace(Some(reason));
+        }
+    }
+
+    /// Returns whether the managers have committed this node's announcement.
+    pub(crate) fn has_confirmed(&self) -> bool {
+        self.shared.membership.borrow().as_ref().is_some_and(|known| known.restarting)
+    }
+
+    async fn announce(&self, reason: UnschedulableReason) {
         self.shared.announcement.send_replace(Some(reason));
+        let mut membership = self.membership();
         let confirmed =
             membership.wait_for(|known| known.as_ref().is_some_and(|known| known.restarting));
         if tokio::time::timeout(ANNOUNCE_TIMEOUT, confirmed).await.is_err() {
-            tracing::warn!("no manager confirmed the restart; this node may be marked down");
+            tracing::warn!("no manager confirmed the planned stop; this node may be marked down");
         }
     }
 

@@ -1,28 +1,92 @@
-//! Stops containers gracefully when the host shuts down.
+//! Turns a shutdown of the host into a planned stop of its containers.
 //!
 //! Left alone, systemd would first stop the network, then send SIGTERM, which PID 1 ignores without
-//! a handler, and send SIGKILL after 90 seconds. The agent therefore stops the containers during
-//! its own shutdown.
+//! a handler, and send SIGKILL after 90 seconds. The agent therefore stops the containers while its
+//! session and its manager still run. Every wait for the managers is bounded.
 
 use std::time::Duration;
 
-use shoal_engine::{StandaloneContainers, Tasks};
+use shoal_core::node::shutdown::{is_handed_over, suspends_quorum};
+use shoal_engine::{Node, StandaloneContainers, Tasks};
+use shoal_runtime::uptime;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 
+use crate::cluster::managers::Managers;
+use crate::cluster::role::RoleHandle;
 use crate::host::systemd;
 
 /// Time added to the longest grace period, for killed containers to exit.
 const MARGIN: Duration = Duration::from_secs(20);
 /// Maximum shutdown time, matching systemd's own limit (reboot.target).
 const MAX_SHUTDOWN_TIME: Duration = Duration::from_secs(30 * 60);
+/// Time without an acknowledged heartbeat after which the managers count as unreachable.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a manager that the quorum needs waits for its tasks to start on other nodes.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Stops all containers as "ctl stop" does.
-pub(crate) async fn stop_containers(tasks: &Tasks, standalone: &StandaloneContainers) {
-    let longest = tasks.max_stop_duration().max(standalone.max_stop_duration());
-    let time = longest.saturating_add(MARGIN).min(MAX_SHUTDOWN_TIME);
-    systemd::extend_timeout(time);
-    tracing::info!("host is shutting down; stopping containers");
-    let stops = async { tokio::join!(tasks.stop_all(), standalone.stop_all()) };
-    if tokio::time::timeout(time, stops).await.is_err() {
-        tracing::error!(?time, "timed out waiting for containers to stop");
+/// The parts of the agent that take part in a host shutdown.
+pub(crate) struct HostShutdown<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) tasks: &'a Mutex<Tasks>,
+    pub(crate) standalone: &'a StandaloneContainers,
+    pub(crate) managers: &'a Managers,
+    pub(crate) role: &'a RoleHandle,
+}
+
+impl HostShutdown<'_> {
+    /// Announces the shutdown, stops all containers and reports their exits.
+    pub(crate) async fn run(&self) {
+        systemd::extend_timeout(MAX_SHUTDOWN_TIME);
+        tracing::info!("host is shutting down; stopping containers");
+        self.managers.announce_host_shutdown().await;
+        self.stop_containers().await;
+        self.flush_session().await;
+        // Without this manager, nothing would start the replacements or publish their endpoints.
+        if let Some(manager) = self.role.running()
+            && suspends_quorum(&manager.store())
+        {
+            let is_done = || is_handed_over(&manager.store(), self.node.id);
+            if !is_done() && timeout(REPLACEMENT_TIMEOUT, self.wait_until(is_done)).await.is_ok() {
+                self.flush_session().await;
+            }
+        }
+    }
+
+    /// Stops the containers that are still running.
+    pub(crate) async fn stop_containers(&self) {
+        let tasks = async {
+            loop {
+                let has_managers = self.managers.has_confirmed() && self.has_contact();
+                if self.tasks.lock().await.advance_host_shutdown(has_managers) {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let limit = self.standalone.max_stop_duration().saturating_add(MARGIN);
+        let standalone = timeout(limit.min(MAX_SHUTDOWN_TIME), self.standalone.stop_all());
+        let ((), stopped) = tokio::join!(tasks, standalone);
+        if stopped.is_err() || !self.tasks.lock().await.is_idle() {
+            tracing::error!("timed out waiting for containers to stop");
+        }
+    }
+
+    /// Waits until the leader has acknowledged a heartbeat that follows all earlier reports.
+    async fn flush_session(&self) {
+        let start = uptime() + POLL_INTERVAL;
+        self.wait_until(|| self.node.lease.renewed_at().is_some_and(|at| at > start)).await;
+    }
+
+    /// Waits until `is_done` or until the managers are unreachable.
+    async fn wait_until(&self, is_done: impl Fn() -> bool) {
+        while !is_done() && self.has_contact() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn has_contact(&self) -> bool {
+        self.node.lease.renewed_at().is_some_and(|at| uptime() < at + CONTACT_TIMEOUT)
     }
 }

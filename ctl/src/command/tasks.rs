@@ -202,7 +202,8 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
     let lost_reason = if is_lost { "node is unreachable" } else { "" };
     let is_unhealthy = state(task) == TaskState::Running && status.health() == Health::Unhealthy;
     let check_output = if is_unhealthy { status.message.as_str() } else { "" };
-    let reason = [status.error.as_str(), &task.stop_reason, lost_reason, check_output];
+    let host_reason = if status.is_stopped_by_host() { "host shutdown" } else { "" };
+    let reason = [status.error.as_str(), &task.stop_reason, host_reason, lost_reason, check_output];
     let reason = reason.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default();
     let ports: Vec<String> = status.host_ports(&task.ports).map(published).collect();
     let fields = object! {

@@ -48,7 +48,7 @@ pub(crate) struct BrokenPaths<'a> {
 /// Returns the broken paths between nodes that are not down. Each is attributed to the end that has
 /// more broken paths, so that one misconfigured firewall raises one alert.
 pub(crate) fn broken(store: &Store) -> BTreeMap<NodeId, BrokenPaths<'_>> {
-    let is_up = |node: &Node| node.status.state() != NodeState::Down;
+    let is_up = |node: &Node| node.status.state() != NodeState::Down && !node.is_shutting_down();
     let mut paths = Vec::new();
     // Counts all of a node's broken paths, and the inbound paths among them.
     let mut counts: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();

@@ -4,6 +4,7 @@ mod description;
 mod logs;
 mod overlay_address;
 mod reclaim;
+pub mod shutdown;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 mod fencing;
 pub(crate) mod finished_work;
 mod global;
+pub(crate) mod host_shutdown;
 mod job;
 mod job_runs;
 mod leader_state;
@@ -60,6 +61,9 @@ pub fn reconcile_service(
     if service.removing {
         return removal::reconcile_service(store, service, leader_state, context, changes);
     }
+    if host_shutdown::stop_due(store, service, context, changes) {
+        return Some(context.now);
+    }
     if service.is_stopped() {
         // A stack stops its services itself, to order them.
         if service.stack.is_none() {
@@ -74,6 +78,7 @@ pub fn reconcile_service(
         return None;
     }
     let recheck_at = run_state::recheck_at(store, service, context.now);
+    let recheck_at = earliest(recheck_at, host_shutdown::recheck_at(store, service, context.now));
     if service.is_job() {
         return earliest(
             recheck_at,

@@ -268,6 +268,12 @@ impl Store {
         node.is_some_and(|node| node.spec.availability() == NodeAvailability::Drain)
     }
 
+    /// Returns whether `node` is set and [shutting down](Node::is_shutting_down).
+    #[must_use]
+    pub fn is_shutting_down(&self, node: Option<NodeId>) -> bool {
+        node.and_then(|node| self.node(node)).is_some_and(|node| node.is_shutting_down())
+    }
+
     /// Returns the cluster object, or `None` before the first manager has created it.
     #[must_use]
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {

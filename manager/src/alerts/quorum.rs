@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::alert::{quorum_lost, silence};
+use shoal_core::node::shutdown;
 use shoal_core::store::{Alert, Notifier};
 use shoal_proto::AlertId;
 use shoal_proto::api::time::timestamp;
@@ -27,6 +28,16 @@ fn has_leader(leadership: Leadership) -> bool {
     !matches!(leadership, Leadership::Follower { leader: None })
 }
 
+/// Returns how long to wait for a leader, which is longer if host shutdowns explain its absence.
+fn grace_period(raft: &Raft) -> Duration {
+    let (store, own) = (raft.store(), raft.status().id);
+    let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
+    // The first manager that shut down has not seen the announcements of the others.
+    let is_planned =
+        node.is_some_and(|node| node.is_shutting_down()) || shutdown::suspends_quorum(&store);
+    if is_planned { shutdown::RETURN_TIMEOUT } else { GRACE_PERIOD }
+}
+
 /// Returns this manager's alert, or `None` if it is joining or leaving and so has no vote.
 pub(crate) fn alert(raft: &Raft, since: SystemTime) -> Option<Alert> {
     let (store, own) = (raft.store(), raft.status().id);
@@ -40,10 +51,17 @@ pub(crate) fn alert(raft: &Raft, since: SystemTime) -> Option<Alert> {
 pub(crate) async fn watch(raft: Raft) {
     while raft.leadership_until(|leadership| !has_leader(leadership)).await {
         let since = SystemTime::now();
-        match timeout(GRACE_PERIOD, raft.leadership_until(has_leader)).await {
-            Ok(true) => continue,
-            Ok(false) => return,
-            Err(_) => {}
+        let overdue = async {
+            // After a start, the store is still being loaded from the log.
+            sleep(GRACE_PERIOD).await;
+            sleep(grace_period(&raft).saturating_sub(GRACE_PERIOD)).await;
+        };
+        tokio::select! {
+            is_running = raft.leadership_until(has_leader) => match is_running {
+                true => continue,
+                false => return,
+            },
+            () = overdue => {}
         }
         let Some(alert) = alert(&raft, since) else { continue };
         if silence::covers(&raft.store(), &alert, SystemTime::now()) {

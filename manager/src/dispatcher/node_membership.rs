@@ -32,7 +32,7 @@ pub(super) fn for_node(store: &Store, node: NodeId) -> Option<NodeMembership> {
         lease: Some(proto_duration(Settings::from_store(store).fencing_lease)),
         manager_ids: manager_ids.map(|node| node.id.to_string()).collect(),
         cluster_protocol: shoal_core::upgrade::cluster_protocol(store),
-        restarting: node.is_restarting(),
+        restarting: node.has_announced_stop(),
         removed_ids: removed.map(|node| node.id.clone()).collect(),
     })
 }
@@ -50,8 +50,8 @@ pub(super) fn touched_by(events: &[Event]) -> AffectedNodes {
             Some(Object::Node(node)) => Some(node),
             _ => None,
         });
-        let was_restarting = old.is_some_and(|node| node.is_restarting());
-        let announced = new.filter(|node| node.is_restarting() != was_restarting);
+        let was_restarting = old.is_some_and(|node| node.has_announced_stop());
+        let announced = new.filter(|node| node.has_announced_stop() != was_restarting);
         touched.nodes.extend(announced.map(|node| node.id));
         if old.map(membership_fields) != new.map(membership_fields) {
             let nodes = || old.into_iter().chain(new);

@@ -1,9 +1,10 @@
-//! Marks nodes down when their heartbeats time out.
+//! Marks nodes down when their heartbeats time out, and as failed when a host shutdown lasts too long.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::node;
+use shoal_core::node::{self, shutdown};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Store};
 use shoal_proto::NodeId;
@@ -14,6 +15,8 @@ use crate::raft::ProposeError;
 
 /// Interval between heartbeat timeout checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How much later than the managers the other hosts may finish booting.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// A node's failure is logged under the same target as its sessions.
 const LOG_TARGET: &str = "shoal_manager::dispatcher";
 
@@ -21,13 +24,24 @@ pub(super) struct LivenessLoop {
     env: Arc<dyn Environment>,
     /// Whether nodes timed out in the last step.
     has_timeouts: bool,
+    /// The nodes that have not connected since the managers returned from a host shutdown. They may
+    /// have shut down when no manager could record it.
+    unseen: BTreeSet<NodeId>,
+    /// The uptime before which no node is overdue. When a whole cluster is switched on, the other
+    /// hosts need time to boot.
+    booting_until: Duration,
 }
 
 impl LivenessLoop {
     /// Ends all sessions of earlier terms, and restarts the timeouts after `extra_grace`.
     pub(super) fn new(env: &Arc<dyn Environment>, extra_grace: Duration) -> Self {
         env.liveness().lock().reset(awaited_nodes(&env.raft().store()), env.uptime() + extra_grace);
-        Self { env: Arc::clone(env), has_timeouts: false }
+        let store = env.raft().store();
+        let (unseen, booting_until) = match shutdown::suspends_quorum(&store) {
+            true => (awaited_nodes(&store).collect(), env.uptime() + BOOT_TIMEOUT),
+            false => (BTreeSet::new(), Duration::ZERO),
+        };
+        Self { env: Arc::clone(env), has_timeouts: false, unseen, booting_until }
     }
 }
 
@@ -42,6 +56,7 @@ impl Loop for LivenessLoop {
         let settings = Settings::from_store(store);
         let timeout = |id| node::heartbeat_timeout(store, &settings, id);
         liveness.lock().track(awaited_nodes(store), now.uptime);
+        self.unseen.retain(|id| !liveness.lock().is_accepted(*id));
         let nodes = liveness.lock().take_timed_out(timeout, now.uptime, self.env.is_responsive());
         self.has_timeouts = !nodes.is_empty();
         if self.has_timeouts {
@@ -56,7 +71,19 @@ impl Loop for LivenessLoop {
         let (latest, mut changes) = (self.env.raft().store(), Changes::default());
         let known = nodes.iter().filter_map(|id| latest.node(*id));
         for old in known.filter(|node| node.status.state() != NodeState::Down) {
-            node::record_changes(old, node::marked_down(old, context.now), context, &mut changes);
+            let new = match self.unseen.remove(&old.id) && old.is_connected() {
+                true => node::marked_down(&shutdown::presumed(old), context.now),
+                false => node::marked_down(old, context.now),
+            };
+            node::record_changes(old, new, context, &mut changes);
+        }
+        for old in latest.nodes().filter(|node| node.is_shutting_down()) {
+            if now.uptime >= self.booting_until
+                && !back.contains(&old.id)
+                && let Some(new) = shutdown::overdue(old, context.now)
+            {
+                node::record_changes(old, new, context, &mut changes);
+            }
         }
         let known = back.iter().filter_map(|id| latest.node(*id));
         for old in known.filter(|node| node.status.state() == NodeState::Down) {

@@ -60,6 +60,18 @@ impl crate::v1::TaskStatus {
     pub fn is_stopped_by_host(&self) -> bool {
         self.host_shutdown() != crate::v1::HostShutdownStep::Unspecified
     }
+
+    /// Returns whether the task has started a command that must not run again after a host shutdown:
+    /// its policy allows no restart, and nothing shows that it is a server.
+    #[must_use]
+    pub fn is_unrepeatable(&self, spec: &crate::v1::TaskSpec, ports: &[crate::v1::PortSpec]) -> bool {
+        let is_server = !ports.is_empty()
+            || !self.routed_ports.is_empty()
+            || self.health() == crate::v1::Health::Healthy;
+        spec.restart.unwrap_or_default().condition() == crate::v1::RestartCondition::None
+            && !self.container_id.is_empty()
+            && !is_server
+    }
 }
 
 impl NodeCondition {

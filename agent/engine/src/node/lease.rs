@@ -63,6 +63,11 @@ impl Lease {
         });
     }
 
+    /// Returns the uptime at which the last acknowledged heartbeat was sent.
+    pub fn renewed_at(&self) -> Option<Duration> {
+        self.state.lock().from
+    }
+
     /// Returns the uptime at which the lease expires, or `None` if none was granted.
     pub(crate) fn expires_at(&self) -> Option<Duration> {
         *self.until.borrow()

@@ -163,6 +163,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         leader_client: Arc::default(),
         cluster: watch::Sender::default(),
         network_error: watch::Sender::default(),
+        host_shutdown: watch::Sender::default(),
         unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
         leaving: Mutex::default(),

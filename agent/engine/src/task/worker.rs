@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    ContainerSpec, Health, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction,
+    ContainerSpec, Health, HostShutdownStep, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction,
 };
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tracing::Instrument;
 
 use super::routed_ports::PortWatcher;
 use super::stop::stop;
-use super::{cleanup, container, events, fencing, orphaned, startup, storage_reuse, volume_files};
+use super::{cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse, volume_files};
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::node::{Node, shorten};
 
@@ -45,6 +45,8 @@ impl From<anyhow::Error> for TaskError {
 enum StopReason {
     Exited(Option<ExitStatus>),
     Shutdown,
+    /// A host shutdown stopped the container, and no agent recorded its exit.
+    Interrupted(Option<ExitStatus>),
     Unhealthy(String),
 }
 
@@ -165,7 +167,7 @@ impl Worker {
         if self.status.state() >= TaskState::Starting {
             return self.resume().await;
         }
-        if *self.desired.borrow() > TaskState::Running {
+        if *self.desired.borrow() > TaskState::Running || self.is_host_stopping() {
             return Err(TaskError::Shutdown);
         }
         // Clean up after an attempt that a crash interrupted.
@@ -294,9 +296,13 @@ impl Worker {
 
     /// Resumes supervising a container that a previous agent started.
     async fn resume(&mut self) -> Result<StopReason, TaskError> {
+        let is_interrupted =
+            self.status.is_stopped_by_host() || self.node.runtime.was_terminated(&self.task.id);
+        let ended = if is_interrupted { StopReason::Interrupted } else { StopReason::Exited };
         match self.state().await {
             Ok(ContainerState::Running { pid, started_at }) => {
                 self.status.pid = pid;
+                self.status.set_host_shutdown(HostShutdownStep::Unspecified);
                 // An interrupted commit or backup may have left the container paused.
                 if self.node.runtime.is_paused(&self.task.id)
                     && let Err(error) = self.node.runtime.pause(&self.task.id, false)
@@ -316,13 +322,13 @@ impl Worker {
                 }
                 self.supervise(started_at).await
             }
-            Ok(ContainerState::Exited(exit)) => Ok(StopReason::Exited(Some(exit))),
+            Ok(ContainerState::Exited(exit)) => Ok(ended(Some(exit))),
             Ok(ContainerState::Created { .. }) => Err(TaskError::Failed(
                 "the agent stopped while the container was starting".to_owned(),
                 137,
             )),
             Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => {
-                Ok(StopReason::Exited(None))
+Ok(ended(None))
             }
             Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
         }
@@ -382,6 +388,10 @@ impl Worker {
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
+                step = host_shutdown::next_step(&node, &id, self.status.host_shutdown()) => {
+                    self.status.set_host_shutdown(step);
+                    self.publish();
+                }
                 found = ports.changed(&self.task, pid, &self.status.routed_ports), if is_running => {
                     self.status.routed_ports = found;
                     self.publish();
@@ -399,10 +409,18 @@ impl Worker {
         };
         drop(checks);
         if matches!(end, StopReason::Shutdown) {
-            self.node.ingress_drain.wait(&self.task.id, self.status.pid).await;
+            // Record the cause first, in case the host does not wait for the exit.
+            if self.is_host_stopping() {
+                self.status.set_host_shutdown(HostShutdownStep::Stop);
+                self.publish();
+            }
+            tokio::select! {
+                () = node.ingress_drain.wait(&id, self.status.pid) => {}
+                () = host_shutdown::drain_deadline(&node) => {}
+            }
         }
         match end {
-            StopReason::Exited(_) => {}
+            StopReason::Exited(_) | StopReason::Interrupted(_) => {}
             StopReason::Shutdown | StopReason::Unhealthy(_) => {
                 stop(&self.node, &self.task, None, None).await;
             }
@@ -451,6 +469,10 @@ impl Worker {
         None
     }
 
+    fn is_host_stopping(&self) -> bool {
+        self.node.host_shutdown.borrow().is_some()
+    }
+
     fn is_fenced(&self) -> bool {
         self.task.spec.as_ref().is_some_and(|spec| spec.fenced)
     }
@@ -465,7 +487,7 @@ impl Worker {
     /// agent restarts.
     async fn finish(&mut self, outcome: Result<StopReason, TaskError>) {
         let exit = match &outcome {
-            Ok(StopReason::Exited(exit)) => *exit,
+            Ok(StopReason::Exited(exit) | StopReason::Interrupted(exit)) => *exit,
             // Collect the exit status of the stopped container.
             Ok(StopReason::Shutdown | StopReason::Unhealthy(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
@@ -485,10 +507,25 @@ impl Worker {
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
-        self.status.routed_ports.clear();
         let unwanted = *self.desired.borrow() > TaskState::Running;
         let restarted = self.node.restarts.take(&self.task.id);
+        // A command that succeeded before it got the stop signal must not run again.
+        let has_succeeded = matches!(outcome, Ok(StopReason::Exited(Some(exit))) if exit.code == 0);
+        let outcome = match self.is_host_stopping() && !has_succeeded {
+            true => Ok(StopReason::Interrupted(exit)),
+            false => outcome,
+        };
+        if matches!(outcome, Ok(StopReason::Interrupted(_))) {
+            // The routed ports remain, to show that the task was a server.
+            self.status.set_host_shutdown(HostShutdownStep::Stop);
+        } else {
+            self.status.set_host_shutdown(HostShutdownStep::Unspecified);
+            self.status.routed_ports.clear();
+        }
         let (state, message, error) = match outcome {
+            Ok(StopReason::Interrupted(_)) => {
+                (TaskState::Shutdown, "stopped by a host shutdown", String::new())
+            }
             Ok(StopReason::Shutdown) | Err(TaskError::Shutdown) => {
                 (TaskState::Shutdown, "shut down", String::new())
             }

@@ -205,6 +205,9 @@ impl Scan<'_> {
                 IngressFailed,
             ];
             unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
+            if node.is_shutting_down() {
+                return;
+            }
             // A joining node is down and has no description until its first session.
             if status.state() == NodeState::Down && node.description.resources.is_some() {
                 let name = node.shell_safe_name();

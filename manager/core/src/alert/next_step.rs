@@ -1,7 +1,7 @@
 //! Chooses an alert's next step from the state that caused the problem, never from an error's text.
 
 use shoal_proto::v1::{
-    Health, NodeAvailability, NodeCondition, NodeState, TaskActivity, TaskState, VolumeOperation,
+    Health, NodeAvailability, NodeState, TaskActivity, TaskState, VolumeOperation,
     VolumeOperationKind,
 };
 
@@ -96,9 +96,7 @@ pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> Stri
 /// Returns how to make a node accept tasks, or `None` if it does.
 fn unavailable_node(node: &Node) -> Option<String> {
     let name = node.shell_safe_name();
-    if node.status.state() != NodeState::Ready
-        || node.condition() == Some(NodeCondition::Restarting)
-    {
+    if !node.is_connected() {
         Some(format!("Bring node {name} back."))
     } else if node.spec.availability() != NodeAvailability::Active {
         Some(format!("Run `ctl node update --availability active {name}`."))

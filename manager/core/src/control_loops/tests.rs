@@ -2,6 +2,7 @@
 
 mod colocation;
 mod conflicts;
+mod host_shutdown;
 mod properties;
 mod returning_node;
 mod run_state;

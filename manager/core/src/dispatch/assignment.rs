@@ -7,10 +7,11 @@ use std::sync::Arc;
 use prost::bytes::Bytes;
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{self, AssignmentChange, TaskState};
-use shoal_proto::{NodeId, PayloadId, TaskId, VolumeId};
+use shoal_proto::{NodeId, PayloadId, ServiceId, TaskId, VolumeId};
 
 use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
+use crate::orchestrator::host_shutdown::dependency_names;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
 /// The part of the cluster state that is sent to one node.
@@ -29,6 +30,8 @@ struct LocalAssignments {
     tasks: BTreeMap<TaskId, Arc<Task>>,
     /// The limits of the tasks whose images a deployer chose.
     image_limits: BTreeMap<TaskId, Vec<v1::ImageLimit>>,
+    /// The names of the dependencies of the services that have non-terminal tasks.
+    dependencies: BTreeMap<ServiceId, Vec<String>>,
     /// Secrets and configs of non-terminal tasks.
     payloads: BTreeMap<PayloadId, Arc<Payload>>,
     /// Records of the volumes of which the node has a copy.
@@ -43,6 +46,9 @@ impl Assignments {
         let tasks: BTreeMap<TaskId, Arc<Task>> =
             store.node_tasks(node).map(|task| (task.id, Arc::clone(task))).collect();
         let live = tasks.values().filter(|task| task.holds_resources());
+        let services: BTreeSet<ServiceId> = live.clone().map(|task| task.service).collect();
+        let dependencies = services.into_iter().map(|id| (id, dependency_names(store, id)));
+        let dependencies = dependencies.filter(|(_, names)| !names.is_empty()).collect();
         // Send registry credentials only for tasks that should be running. Otherwise a node could
         // keep receiving rotated credentials by never reporting its task as stopped.
         let wanted = live.clone().filter(|task| task.desired <= TaskState::Running);
@@ -57,7 +63,7 @@ impl Assignments {
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
         let local =
-            Arc::new(LocalAssignments { tasks, image_limits, payloads, volumes, volume_steps });
+            Arc::new(LocalAssignments { tasks, dependencies, image_limits, payloads, volumes, volume_steps });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }
     }
@@ -186,9 +192,11 @@ impl LocalAssignments {
             let known = old.tasks.get(id).is_some_and(|old| {
                 old.meta.version == task.meta.version && old.desired == task.desired
             });
-            if !known {
+            let dependencies = self.dependencies.get(&task.service);
+            if !known || dependencies != old.dependencies.get(&task.service) {
+                let dependencies = dependencies.cloned().unwrap_or_default();
                 let image_limits = self.image_limits.get(id).cloned().unwrap_or_default();
-                changes.push(Change::Task(v1::Task { image_limits, ..(&**task).into() }));
+                changes.push(Change::Task(v1::Task { dependencies, image_limits, ..(&**task).into() }));
             }
         }
         let gone = old.tasks.keys().filter(|id| !self.tasks.contains_key(*id));

@@ -256,6 +256,15 @@ impl<'a> Update<'a> {
             let tasks = self.store.service_tasks(new.id);
             tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
         }
+        // Tasks also carry their indirect dependencies.
+        if let Event::Put { old: Some(Object::Service(old)), new: Object::Service(new) } = event
+            && old.spec.depends_on != new.spec.depends_on
+        {
+            let store = self.store;
+            let stack = new.stack.into_iter().flat_map(|stack| store.stack_services(stack));
+            let tasks = stack.chain([new]).flat_map(|service| store.service_tasks(service.id));
+            tasks.filter_map(|task| task.node).for_each(|node| self.mark_node_changed(node));
+        }
         for object in event.objects() {
             if let Object::Volume(volume) = object {
                 volume.nodes().for_each(|node| self.mark_node_changed(node));

@@ -155,6 +155,9 @@ impl Reports {
                 status.routed_ports.clear();
                 status.health_command.clear();
             }
+            if !Feature::HostShutdowns.is_in(crate::upgrade::cluster_protocol(store)) {
+                status.host_shutdown = 0;
+            }
             if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {
                 batch.bytes += status.encoded_len();
                 batch.changes.push(Change::Report { task: id, status });

@@ -46,6 +46,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         message: truncate(&report.message, MAX_TEXT_LEN),
         error: truncate(&report.error, MAX_TEXT_LEN),
         mount_warning: truncate(&report.mount_warning, MAX_TEXT_LEN),
+        host_shutdown: report.host_shutdown().into(),
         activity: report.activity().into(),
         container_id: truncate(&report.container_id, MAX_TEXT_LEN),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),

@@ -83,8 +83,9 @@ pub fn registered(
     }
     node.status.address.clone_from(&registration.address);
     node.status.message.clear();
+    let was_shutting_down = node.is_shutting_down();
     node.status.unschedulable_reason = registration.unschedulable_reason.as_ref().map(sanitize);
-    if node.status.state() != NodeState::Ready {
+    if node.status.state() != NodeState::Ready || was_shutting_down && !node.is_shutting_down() {
         node.status.set_state(NodeState::Ready);
         node.status.changed_at = Some(timestamp(now));
     }
@@ -141,6 +142,10 @@ pub fn with_inventory(
 #[must_use]
 pub fn marked_ready(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
+    // The outdated status may also have brought back the previous boot's announcement.
+    if node.is_shutting_down() {
+        node.status.unschedulable_reason = None;
+    }
     node.status.set_state(NodeState::Ready);
     node.status.message.clear();
     node.status.changed_at = Some(timestamp(now));
@@ -186,14 +191,19 @@ pub fn marked_down(node: &Node, now: SystemTime) -> Node {
     let mut node = node.clone();
     let stayed = node.status.changed_at.as_ref().map(|at| since(at, now));
     let was_stable = stayed.is_some_and(|stayed| stayed >= FLAP_RESET_PERIOD);
-    node.status.recent_down_count =
-        if was_stable { 1 } else { node.status.recent_down_count.saturating_add(1) };
     node.status.set_state(NodeState::Down);
-    node.status.message = match node.is_restarting() {
-        true => "the agent stopped and did not start again".to_owned(),
-        false => "heartbeat timed out".to_owned(),
-    };
-    node.status.unschedulable_reason = None;
+    if node.is_shutting_down() {
+        node.status.recent_down_count = 0;
+        node.status.message = "the host shut down".to_owned();
+    } else {
+        node.status.recent_down_count =
+            if was_stable { 1 } else { node.status.recent_down_count.saturating_add(1) };
+        node.status.message = match node.is_restarting() {
+            true => "the agent stopped and did not start again".to_owned(),
+            false => "heartbeat timed out".to_owned(),
+        };
+        node.status.unschedulable_reason = None;
+    }
     node.status.port_conflicts.clear();
     node.status.changed_at = Some(timestamp(now));
     node

@@ -65,17 +65,16 @@ fn current_tasks<'a>(
 }
 
 fn first_unmet(store: &Store, service: &Service) -> Option<String> {
-    service.spec.depends_on.iter().find_map(|dependency| {
-        let met = is_met(store, dependency);
-        (!met).then(|| {
-            let verb = match dependency.condition() {
-                DependencyCondition::Started => "start",
-                DependencyCondition::Healthy => "be healthy",
-                DependencyCondition::Completed => "complete",
-            };
-            format!("waiting for {} to {verb}", dependency.service)
-        })
-    })
+    service.spec.depends_on.iter().find(|one| !is_met(store, one)).map(waiting_reason)
+}
+
+pub(super) fn waiting_reason(dependency: &Dependency) -> String {
+    let verb = match dependency.condition() {
+        DependencyCondition::Started => "start",
+        DependencyCondition::Healthy => "be healthy",
+        DependencyCondition::Completed => "complete",
+    };
+    format!("waiting for {} to {verb}", dependency.service)
 }
 
 pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {

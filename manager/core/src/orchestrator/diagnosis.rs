@@ -52,6 +52,7 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
         tasks.retain(|task| {
             task.state().is_terminal()
                 && !service.has_retired(task)
+                && !task.status.is_stopped_by_host()
                 && (task.spec_version, task.job_iteration)
                     == (last.spec_version, last.job_iteration)
                 && time_in_state(task, now) < FAILURE_WINDOW

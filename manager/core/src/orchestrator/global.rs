@@ -52,8 +52,12 @@ impl<'a> Eligibility<'a> {
     /// Returns whether a new task of the service should be created on `node`.
     pub(super) fn accepts_new_task(&self, node: &Node) -> bool {
         // Unreachable nodes get no new tasks.
-        node.status.state() == NodeState::Ready && self.fits(node, false)
+        is_up(node) && self.fits(node, false)
     }
+}
+
+fn is_up(node: &Node) -> bool {
+    node.status.state() == NodeState::Ready && !node.is_shutting_down()
 }
 
 /// Returns the desired slots, one per node with a stable slot number. Slots on down nodes are left
@@ -73,7 +77,7 @@ pub(super) fn desired_slots(store: &Store, service: &Service, slots: &Slots<'_>)
     let mut next = 1;
     for node in store.nodes() {
         let slot = own.get(&node.id).copied();
-        if node.status.state() == NodeState::Down {
+        if node.status.state() == NodeState::Down || node.is_shutting_down() {
             desired.frozen.extend(slot);
             continue;
         }
@@ -129,7 +133,7 @@ pub(super) fn count(store: &Store, service: &Service) -> u64 {
         .filter(|task| task.is_live())
         .filter_map(|task| task.pinned_node)
         .collect();
-    let nodes = store.nodes().filter(|node| node.status.state() == NodeState::Ready);
+    let nodes = store.nodes().filter(|node| is_up(node));
     nodes.filter(|node| eligible.fits(node, paused.contains(&node.id))).count() as u64
 }
 

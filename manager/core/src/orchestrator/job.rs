@@ -11,7 +11,7 @@ use super::leader_state::LeaderState;
 use super::restart::{Decision, decide, delay_start, preemption_backoff};
 use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{
-    cron, dependency, global, new_task, reaper, remove_task, slot_storage, stop, supersede_storage,
+    cron, dependency, global, host_shutdown, new_task, reaper, remove_task, slot_storage, stop, supersede_storage,
     unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
@@ -251,7 +251,7 @@ impl Run<'_> {
                 stop(task, TaskState::Shutdown, reason, context, changes);
                 continue;
             }
-            self.release(task, context, changes);
+            self.release(task, tasks, context, changes);
             supersede_storage(&slot_storage::superseded_by(task, tasks, true), context, changes);
         }
         if is_taken {
@@ -261,13 +261,19 @@ impl Run<'_> {
         self.fill(slot, node, tasks, context, changes);
     }
 
-    fn waits_for(&self, task: Option<&Task>) -> Option<String> {
+    fn waits_for(&self, task: Option<&Task>, slot: &[&Arc<Task>]) -> Option<String> {
         let unmet = self.unmet.map(str::to_owned);
+        if unmet.is_none()
+            && host_shutdown::was_interrupted(slot.iter().copied())
+            && let Some(reason) = host_shutdown::waiting_reason(self.store, self.service, task)
+        {
+            return Some(reason);
+        }
         unmet.or_else(|| colocation::waiting_reason(self.store, &self.spec, task))
     }
 
-    fn release(&self, task: &Task, context: &Context<'_>, changes: &mut Changes) {
-        let waiting_for = self.waits_for(Some(task)).unwrap_or_default();
+    fn release(&self, task: &Task, slot: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
+        let waiting_for = self.waits_for(Some(task), slot).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
         // Never hold back a task that was already released.
         if task.desired < TaskState::Running
@@ -294,7 +300,7 @@ impl Run<'_> {
         if let Some(last) = last.filter(|last| last.desired < TaskState::Shutdown) {
             match decide(&policy(&self.spec), last, context.now) {
                 Decision::NoRestart => {
-                    let (name, error) = (&last.service_name, &last.status.error);
+                    let (name, error) = (&last.service_name, last.status_text());
                     self.errors.push(format!("{name}.{slot}: {error}"));
                     return;
                 }
@@ -322,7 +328,7 @@ impl Run<'_> {
         if let Some(until) = not_before {
             delay_start(&mut task, last, until);
         }
-        if let Some(reason) = self.waits_for(None) {
+        if let Some(reason) = self.waits_for(None, tasks) {
             task.desired = TaskState::Ready;
             task.waiting_for = reason;
         }

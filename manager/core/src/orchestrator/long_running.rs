@@ -18,7 +18,7 @@ use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, new_task, reaper, remove_task, replicated, slot_storage, stop,
+    dependency, global, host_shutdown, new_task, reaper, remove_task, replicated, slot_storage, stop,
     supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
@@ -296,7 +296,7 @@ impl SlotPass<'_> {
     }
 
     fn is_drained(&self, task: &Task) -> bool {
-        self.eviction(task) == Some(Eviction::Drained)
+        matches!(self.eviction(task), Some(Eviction::Drained | Eviction::HostShutdown))
     }
 
     /// Returns when the fencing leases of all lost tasks in the slot will have expired.
@@ -375,6 +375,9 @@ impl SlotPass<'_> {
         let older = older.filter(|one| !self.is_drained(one));
         let stand_in = older.max_by_key(|other| other.state()).filter(|one| self.is_stand_in(one));
         for other in self.live().filter(|task| task.id != current.id) {
+            if host_shutdown::is_still_needed(self.pass.store, self.pass.service, other) {
+                continue;
+            }
             let eviction = self.eviction(other);
             // Urgent evictions, such as drains, proceed even without a ready replacement.
             let evicted = (is_unschedulable || waits)
@@ -482,6 +485,11 @@ impl SlotPass<'_> {
     fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
         if let Some(reason) = self.unmet(own, spec_version) {
             return Some(reason.to_owned());
+        }
+        if host_shutdown::was_interrupted(self.tasks.iter().copied())
+            && let Some(reason) = host_shutdown::waiting_reason(self.pass.store, self.pass.service, own)
+        {
+            return Some(reason);
         }
         if let Some(reason) =
             own.and_then(|own| colocation::waiting_reason(self.pass.store, &own.spec, Some(own)))

@@ -79,8 +79,11 @@ pub(crate) fn retry_now(
 
 /// Applies the restart policy to a slot whose last task has terminated.
 pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> Decision {
-    // A user stopped or restarted the container directly on its node, which is not a failure.
+    // A user or a host shutdown stopped the container on its node, which is not a failure.
     if last.state() == TaskState::Shutdown {
+        if last.status.is_stopped_by_host() && last.status.is_unrepeatable(&last.spec, &last.ports) {
+            return Decision::NoRestart;
+        }
         // Rate-limit this case, because a malicious node could report it repeatedly.
         let at = system_time(&last.meta.created_at).min(now) + INITIAL_DELAY;
         return Decision::Restart { failures: 0, at: (at > now).then_some(at) };

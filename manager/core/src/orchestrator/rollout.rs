@@ -431,6 +431,7 @@ impl<'a> View<'a> {
 
 fn has_exited(task: &Task) -> bool {
     matches!(task.state(), TaskState::Complete | TaskState::Failed | TaskState::Rejected)
+        || task.state() == TaskState::Shutdown && task.status.is_stopped_by_host()
 }
 
 #[cfg(test)]

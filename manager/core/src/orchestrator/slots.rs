@@ -6,6 +6,7 @@ use std::sync::Arc;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{PortSpec, TaskState};
 
+use super::host_shutdown;
 use crate::colocation;
 use crate::placement::{PlacementRules, Violation};
 use crate::store::{Service, Slot, Store, Task};
@@ -68,6 +69,8 @@ pub(super) fn waiting_reason(old: &Task) -> String {
 pub(super) enum Eviction {
     /// The node is being drained.
     Drained,
+    /// The node's host is shutting down, and the task is next to stop.
+    HostShutdown,
     /// The node no longer meets the given constraint.
     ConstraintViolated(String),
     /// The task is being moved by rebalancing.
@@ -86,6 +89,7 @@ impl Eviction {
         match self {
             Self::Drained => "node is drained".to_owned(),
             Self::ConstraintViolated(rule) => format!("node no longer meets constraint {rule}"),
+            Self::HostShutdown => host_shutdown::STOP_REASON.to_owned(),
             Self::Moving => "moved to rebalance the service".to_owned(),
             Self::ProviderGone(service) => {
                 format!("recreated with {service}, whose namespaces or volumes it shares")
@@ -111,6 +115,9 @@ impl EvictionRules {
     pub(super) fn eviction(&self, store: &Store, task: &Task) -> Option<Eviction> {
         if store.is_on_drained_node(task) {
             return Some(Eviction::Drained);
+        }
+        if host_shutdown::is_due(store, task) {
+            return Some(Eviction::HostShutdown);
         }
         if let Some(service) = colocation::stale_provider(store, task) {
             return Some(Eviction::ProviderGone(service.to_owned()));

@@ -370,6 +370,14 @@ impl Updater<'_> {
         if let Some(text) = failure() {
             return Stage::Failed(text, None);
         }
+        // The deadline starts again when the slot's node returns from a host shutdown.
+        let interrupted = tasks.iter().rfind(|task| task.status.is_stopped_by_host());
+        let host = interrupted.and_then(|task| self.store.node(task.node?));
+        let host = host.filter(|host| current.node.is_none_or(|node| node == host.id));
+        if host.is_some_and(|host| host.is_shutting_down()) {
+            return Stage::Busy(self.now + self.rules.deadline);
+        }
+        let returned = host.and_then(|host| host.status.changed_at.as_ref()).map(system_time);
         // Consecutive short-lived tasks share one deadline.
         let mut first = current;
         for task in of_update().rev().skip_while(|task| task.id != current.id) {
@@ -379,7 +387,7 @@ impl Updater<'_> {
             }
         }
         let created = system_time(&first.meta.created_at);
-        let since = self.began.map_or(created, |began| began.max(created));
+        let since = self.began.max(returned).map_or(created, |began| began.max(created));
         let elapsed = leader_state.elapsed_since(first.id, since, self.now);
         let left = self.rules.deadline.saturating_sub(elapsed);
         if !left.is_zero() {

@@ -165,7 +165,8 @@ impl Event {
         };
         // Changes by managers increase the version; status reports do not.
         let same = old.meta.version == new.meta.version;
-        (same && new.node.is_some() && !new.state().is_terminal()).then_some(new)
+        let is_ending = new.state().is_terminal() || new.status.is_stopped_by_host();
+        (same && new.node.is_some() && !is_ending).then_some(new)
     }
 
     /// Returns the old and new task if this is a task event.

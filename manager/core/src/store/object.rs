@@ -95,10 +95,23 @@ impl Node {
         self.condition() == Some(NodeCondition::Restarting)
     }
 
-    /// Returns whether the node's agent is running, as far as the managers know.
+    /// Returns whether the node's host is shutting down, or has done so and is not overdue yet.
+    #[must_use]
+    pub fn is_shutting_down(&self) -> bool {
+        self.condition() == Some(NodeCondition::HostShutdown)
+    }
+
+    /// Returns whether the node has announced a restart of its agent or a shutdown of its host.
+    #[must_use]
+    pub fn has_announced_stop(&self) -> bool {
+        self.is_restarting() || self.is_shutting_down()
+    }
+
+    /// Returns whether the node's agent is running and not about to stop, as far as the managers
+    /// know.
     #[must_use]
     pub fn is_connected(&self) -> bool {
-        self.status.state() == shoal_proto::v1::NodeState::Ready && !self.is_restarting()
+        self.status.state() == shoal_proto::v1::NodeState::Ready && !self.has_announced_stop()
     }
 
     /// Returns the node's effective role. A demoted node remains a manager until it has left the

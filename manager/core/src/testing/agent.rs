@@ -34,6 +34,7 @@ impl Agent {
             match change.change.expect("no change is empty") {
                 Change::Task(mut task) => {
                     task.status = None;
+                    task.dependencies.clear();
                     self.tasks.insert(task.id.clone(), task);
                 }
                 Change::Network(one) => drop(self.networks.insert(one.id.clone(), one)),

@@ -46,6 +46,8 @@ pub enum OperationError {
     CannotCapture(String),
     #[error("node {0} is down or was removed")]
     NodeDown(String),
+    #[error("the host of node {0} is shutting down; try again when it has returned")]
+    HostShutdown(String),
     #[error("volume {0} has no current copy; see \"ctl volume ls --all-nodes\"")]
     NoData(String),
     #[error(

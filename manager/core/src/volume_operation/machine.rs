@@ -65,6 +65,13 @@ pub(super) fn poll(
     if operation.epoch != epoch(store) {
         return Err(OperationError::ClusterRestored);
     }
+    // The node has canceled its step, and could not run a dump right after its return.
+    if matches!(operation.kind(), Kind::Backup | Kind::OfflineBackup)
+        && !operation.step_done
+        && store.is_shutting_down(operation.source_node_id.parse().ok())
+    {
+        return Err(OperationError::HostShutdown(node_name(store, &operation.source_node_id)));
+    }
     let target = check_nodes(store, volumes, operation)?;
     if operation.holds_volume() && !stop_users(store, volumes, operation, context, changes) {
         return Ok(false);
@@ -141,7 +148,15 @@ pub(super) fn abandon(
     let failed =
         VolumeOperation { phase: Failed.into(), error: error.to_string(), ..operation.clone() };
     for volume in volumes {
-        record((**volume).clone(), failed.clone(), context, changes);
+        let mut volume = (**volume).clone();
+        if matches!(error, OperationError::HostShutdown(_)) {
+            // The attempt does not count, so a scheduled backup is due again.
+            let previous = volume.backup.attempted_at.unwrap_or_default();
+            volume.backup.scheduled_at = volume.backup.scheduled_at.map(|_| previous);
+            changes.update(context, Volume { operation: Some(failed.clone()), ..volume });
+        } else {
+            record(volume, failed.clone(), context, changes);
+        }
     }
 }
 

@@ -183,6 +183,11 @@ export function stackStatus(stack: Stack): Status {
 }
 
 export function nodeStatus(node: Node): Status {
+  if (node.status?.unschedulableReason?.condition === NodeCondition.HOST_SHUTDOWN) {
+    return node.status.state === NodeState.READY
+      ? status("busy", "Shutting down")
+      : status("neutral", "Shut down");
+  }
   if (node.status?.state === NodeState.DOWN) return status("bad", "Down");
   if (node.status?.state !== NodeState.READY) return status("warning", "Unknown");
   if (node.status.unschedulableReason?.condition === NodeCondition.RESTARTING) {

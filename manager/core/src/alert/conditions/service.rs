@@ -6,14 +6,14 @@ use shoal_proto::v1::AlertCondition::{
     CrashLoop, DeployFailed, JobFailed, OomKill, RouteFailing, ServiceDown, ServiceUnhealthy,
     ServiceUnschedulable,
 };
-use shoal_proto::v1::{AlertSubject, TaskState, UpdateState};
+use shoal_proto::v1::{AlertSubject, NodeState, TaskState, UpdateState};
 
 use super::{Scan, subject};
 use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
-use crate::ingress::health::Reports;
-use crate::orchestrator::counts;
+use crate::ingress::health::{Reports, ready_tasks};
+use crate::orchestrator::{counts, host_shutdown};
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
 use crate::store::{Service, Task};
 
@@ -54,7 +54,7 @@ impl Scan<'_> {
         // This comes last, because the end of an interruption does not fix it.
         if let Some(task) = found.not_restarted {
             let text = match task.state() {
-                TaskState::Complete => "has a stopped task that is not restarted",
+                TaskState::Complete | TaskState::Shutdown => "has a stopped task that is not restarted",
                 _ => "has a failed task that is not restarted",
             };
             let (subject, cause) = (self.service_subject(service), Cause::of_task(task));
@@ -107,14 +107,20 @@ impl Scan<'_> {
 
     fn unschedulable(&mut self, service: &Service, task: &Task) {
         let store = self.store;
-        if planned::is_held(store, service) || planned::awaits_drained_node(store, service, task) {
+        let host = host_shutdown::awaited_node(store, task);
+        let is_outage = !service.is_job() && ready_tasks(store, service).next().is_none();
+        if planned::is_held(store, service)
+            || planned::awaits_drained_node(store, service, task)
+            || host.is_some() && !is_outage
+        {
             return self.keep(ServiceUnschedulable, service.id);
         }
         let text = format!("cannot be scheduled: {}", task.status.error);
         let (subject, step) =
             (self.service_subject(service), next_step::unschedulable(store, task));
         let problem = self.report(ServiceUnschedulable, subject, &text, &step);
-        if planned::awaits_predecessor(store, task) {
+        let is_host_stopping = host.is_some_and(|node| node.status.state() == NodeState::Ready);
+        if is_host_stopping || planned::awaits_predecessor(store, task) {
             problem.grace_period = RECOVERY_PERIOD;
         }
     }

@@ -36,7 +36,7 @@ fn set(
 
 /// Runs the loops, then the agents once. Returns the services that start or stop, as "+db -web".
 /// Tasks of a service named `once` complete.
-fn step(leader: &mut Leader) -> String {
+pub(super) fn step(leader: &mut Leader) -> String {
     leader.cluster.now += Duration::from_secs(1);
     assert!((0..20).any(|_| !leader.pass().0), "the loops did not settle");
     let mut seen = BTreeSet::new();
@@ -67,7 +67,7 @@ fn step(leader: &mut Leader) -> String {
     Vec::from_iter(seen).join(" ")
 }
 
-fn steps(leader: &mut Leader) -> Vec<String> {
+pub(super) fn steps(leader: &mut Leader) -> Vec<String> {
     (0..8).map(|_| step(leader)).filter(|seen| !seen.is_empty()).collect()
 }
 
@@ -76,7 +76,7 @@ fn run(leader: &mut Leader, names: &[&str], state: RunState) -> Vec<String> {
     steps(leader)
 }
 
-fn job() -> Option<ServiceMode> {
+pub(super) fn job() -> Option<ServiceMode> {
     let mode = ReplicatedJobMode { max_concurrent: 1, total_completions: 1 };
     Some(ServiceMode { mode: Some(Mode::ReplicatedJob(mode)) })
 }

@@ -53,12 +53,15 @@ impl BackupScheduler {
     }
 }
 
-/// Returns whether the policy's dump command needs a service that is stopped or has just started.
-pub(super) fn awaits_start(store: &Store, policy: &BackupPolicy, now: SystemTime) -> bool {
+/// Returns whether the volume's host has shut down, or the policy's dump command needs a service
+/// that is stopped or has just started.
+pub(super) fn awaits_start(store: &Store, volume: &Volume, policy: &BackupPolicy, now: SystemTime) -> bool {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    service.is_some_and(|service| {
-        let changed_at = service.run.changed_at.as_ref().map(system_time);
-        service.is_stopped() || changed_at.is_some_and(|at| abs_diff(now, at) < START_PERIOD)
+    store.is_shutting_down(volume.node) || service.is_some_and(|service| {
+        let stopped = store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
+        let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
+        let mut starts = boots.chain(service.run.changed_at);
+        service.is_stopped() || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
     })
 }
 
@@ -114,7 +117,7 @@ fn reconcile(
         let due = schedule.after(last.max(system_time(&stack.meta.created_at)));
         if due.is_none_or(|due| due > context.now) {
             next_at = earliest(next_at, due);
-        } else if awaits_start(store, own, context.now) {
+        } else if awaits_start(store, volume, own, context.now) {
             next_at = earliest(next_at, Some(context.now + START_CHECK_INTERVAL));
         } else {
             let start = |policy| begin(store, updated.clone(), policy, "", context, changes);

@@ -147,3 +147,16 @@ fn rejects_invalid_policies() {
     let other = StackSpec { name: "other".into(), ..spec("/b", |_| {}) };
     assert_eq!(error(other), Some(PolicyError::Duplicate("app".into())));
 }
+
+#[test]
+fn backup_is_repeated_after_a_host_shutdown() {
+    let mut cluster = cluster();
+    after(&mut cluster, HOUR);
+    assert!(after(&mut cluster, HOUR).running_operation().is_some());
+    cluster.put(crate::node::shutdown::presumed(&node(1)));
+    cluster.commit(crate::volume_operation::reconcile);
+    let volume = after(&mut cluster, Duration::ZERO);
+    assert!(volume.running_operation().is_none() && volume.backup.error.is_empty());
+    cluster.put(node(1));
+    assert!(after(&mut cluster, Duration::ZERO).running_operation().is_some());
+}

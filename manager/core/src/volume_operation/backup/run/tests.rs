@@ -235,3 +235,17 @@ fn an_unavailable_location_ends_the_run_once_a_node_has_failed_too() {
     cluster.commit(|store, context, changes| abandon_location(store, &error, context, changes));
     assert!(status(&cluster.store).error.ends_with("no response; cannot back up a, b, c, d"));
 }
+
+#[test]
+fn scheduled_run_continues_after_a_host_shutdown() {
+    let mut cluster = cluster(None);
+    settle(&mut cluster);
+    cluster.now += DAY;
+    assert!(settle(&mut cluster).iter().any(|volume| volume.name == "d"));
+    let host = store::Node::clone(cluster.store.node(node(2).id).unwrap());
+    cluster.put(crate::node::shutdown::presumed(&host));
+    cluster.commit(volume_operation::reconcile);
+    assert!(settle(&mut cluster).iter().all(|volume| volume.name != "d"));
+    cluster.put(host);
+    assert!(back_up_volumes(&mut cluster).volumes.iter().all(|one| one.result.is_some()));
+}

@@ -109,11 +109,13 @@ pub(super) fn collect(store: &Store, run: &mut BackupRun) {
     run.volumes.retain(|entry| !entry.is_pending() || has_data(entry));
     for entry in run.volumes.iter_mut().filter(|entry| entry.is_pending()) {
         let latest = record(store, entry).and_then(|volume| volume.operation.as_ref());
+        let is_interrupted = store.is_shutting_down(record(store, entry).and_then(|one| one.node));
         match latest.filter(|operation| operation.id == entry.operation_id) {
             // If another operation has replaced the result, the backup is repeated.
             None => entry.operation_id.clear(),
             Some(operation) if operation.is_running() => {}
             Some(operation) => match operation.result(&entry.name) {
+                None if is_interrupted && run.scheduled => entry.operation_id.clear(),
                 None if operation.error.is_empty() => entry.error = "no snapshot".to_owned(),
                 None => entry.error.clone_from(&operation.error),
                 result => entry.result = result,
@@ -230,5 +232,5 @@ fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
 /// Returns whether the volume's node or database is about to become ready.
 fn is_starting(store: &Store, volume: &Volume, policy: &BackupPolicy, now: SystemTime) -> bool {
     volume.node.and_then(|id| store.node(id)).is_some_and(|node| node.is_restarting())
-        || schedule::awaits_start(store, policy, now)
+        || schedule::awaits_start(store, volume, policy, now)
 }
