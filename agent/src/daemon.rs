@@ -185,7 +185,13 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     };
     let host_state = tokio::sync::OnceCell::new();
     let is_host_shutdown = || host_state.get_or_init(systemd::is_shutting_down);
-    let host_shutdown = shutdown::HostShutdown { node: &node, tasks: &tasks, standalone: &standalone, managers: &managers, role: &role };
+    let host_shutdown = shutdown::HostShutdown {
+        node: &node,
+        tasks: &tasks,
+        standalone: &standalone,
+        managers: &managers,
+        role: &role,
+    };
     // The session and the manager keep running until this has finished.
     let terminated = async {
         tokio::select! {

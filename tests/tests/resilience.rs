@@ -1,6 +1,7 @@
 //! Behavior under agent restarts, node failures and power loss.
 
 pub(crate) mod data_directory;
+pub(crate) mod host_shutdown;
 pub(crate) mod manager_faults;
 pub(crate) mod power_loss;
 pub(crate) mod state_persistence;

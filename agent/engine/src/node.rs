@@ -35,8 +35,8 @@ use shoal_ingress::Ingress;
 use shoal_network::Engine;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{
-    GenericResource, HostShutdownStep, LogDriver, NodeDescription, NodeWarnings, Peer, Task, Ulimit,
-    UnschedulableReason, VolumeStep,
+    GenericResource, HostShutdownStep, LogDriver, NodeDescription, NodeWarnings, Peer, Task,
+    Ulimit, UnschedulableReason, VolumeStep,
 };
 use shoal_runtime::Runtime;
 use tokio::sync::watch;

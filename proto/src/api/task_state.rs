@@ -64,7 +64,11 @@ impl crate::v1::TaskStatus {
     /// Returns whether the task has started a command that must not run again after a host shutdown:
     /// its policy allows no restart, and nothing shows that it is a server.
     #[must_use]
-    pub fn is_unrepeatable(&self, spec: &crate::v1::TaskSpec, ports: &[crate::v1::PortSpec]) -> bool {
+    pub fn is_unrepeatable(
+        &self,
+        spec: &crate::v1::TaskSpec,
+        ports: &[crate::v1::PortSpec],
+    ) -> bool {
         let is_server = !ports.is_empty()
             || !self.routed_ports.is_empty()
             || self.health() == crate::v1::Health::Healthy;

@@ -2,4 +2,5 @@
 
 mod data_directory;
 mod packages;
+mod shutdown;
 mod unit;

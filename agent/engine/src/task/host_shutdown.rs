@@ -41,7 +41,8 @@ impl Tasks {
         let deadline = now.max(progress.handover_ends) + WITHDRAW_TIMEOUT;
         let is_stuck = |task: &Task, since: Instant| {
             let limit = max_stop_duration(task.spec().container());
-            now.saturating_duration_since(since) > limit.saturating_add(DRAIN_TIMEOUT + KILL_TIMEOUT)
+            now.saturating_duration_since(since)
+                > limit.saturating_add(DRAIN_TIMEOUT + KILL_TIMEOUT)
         };
         let remaining = self.assigned.tasks().values().filter(|task| {
             self.workers.get(&task.id).is_some_and(|worker| !worker.handle.is_finished())
@@ -52,14 +53,14 @@ impl Tasks {
         let (mut steps, mut forced) = (BTreeMap::new(), Vec::new());
         for task in &remaining {
             let status = node.statuses.status(&task.id).unwrap_or_default();
-let has_process = status.pid != 0;
+            let has_process = status.pid != 0;
             if has_process && needed.contains(task.service_name.as_str()) {
                 continue;
             }
             let deadline = *progress.deadlines.entry(task.id.clone()).or_insert(deadline);
             // A task that the managers shut down is always replaced.
-let is_replaced = has_process && !status.is_unrepeatable(task.spec(), &task.ports);
-let may_wait = has_managers && is_replaced && now < deadline;
+            let is_replaced = has_process && !status.is_unrepeatable(task.spec(), &task.ports);
+            let may_wait = has_managers && is_replaced && now < deadline;
             let step = match may_wait && now < progress.handover_ends {
                 true => HostShutdownStep::HandOver,
                 false => HostShutdownStep::Stop,

@@ -8,7 +8,8 @@ use nix::sys::signal::Signal;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    ContainerSpec, Health, HostShutdownStep, Network, Task, TaskActivity, TaskState, TaskStatus, UnhealthyAction,
+    ContainerSpec, Health, HostShutdownStep, Network, Task, TaskActivity, TaskState, TaskStatus,
+    UnhealthyAction,
 };
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
 use tokio::sync::watch;
@@ -17,7 +18,10 @@ use tracing::Instrument;
 
 use super::routed_ports::PortWatcher;
 use super::stop::stop;
-use super::{cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse, volume_files};
+use super::{
+    cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse,
+    volume_files,
+};
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
 use crate::node::{Node, shorten};
 
@@ -327,9 +331,7 @@ impl Worker {
                 "the agent stopped while the container was starting".to_owned(),
                 137,
             )),
-            Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => {
-Ok(ended(None))
-            }
+            Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => Ok(ended(None)),
             Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
         }
     }

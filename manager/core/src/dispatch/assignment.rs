@@ -62,8 +62,14 @@ impl Assignments {
         limit_loader_images(store, &mut volume_steps);
         let limits = tasks.values().map(|task| (task.id, task_image_limits(store, task)));
         let image_limits = limits.filter(|(_, limits)| !limits.is_empty()).collect();
-        let local =
-            Arc::new(LocalAssignments { tasks, dependencies, image_limits, payloads, volumes, volume_steps });
+        let local = Arc::new(LocalAssignments {
+            tasks,
+            dependencies,
+            image_limits,
+            payloads,
+            volumes,
+            volume_steps,
+        });
         let topics = catalog.subscriptions(node).map(|topic| (topic, catalog.entries(topic)));
         Self { local, topics: topics.collect() }
     }
@@ -196,7 +202,11 @@ impl LocalAssignments {
             if !known || dependencies != old.dependencies.get(&task.service) {
                 let dependencies = dependencies.cloned().unwrap_or_default();
                 let image_limits = self.image_limits.get(id).cloned().unwrap_or_default();
-                changes.push(Change::Task(v1::Task { dependencies, image_limits, ..(&**task).into() }));
+                changes.push(Change::Task(v1::Task {
+                    dependencies,
+                    image_limits,
+                    ..(&**task).into()
+                }));
             }
         }
         let gone = old.tasks.keys().filter(|id| !self.tasks.contains_key(*id));

@@ -67,7 +67,9 @@ pub fn notes(store: &Store) -> Vec<String> {
     let nodes = store.nodes().filter(|node| node.is_shutting_down());
     let notes = nodes.map(|node| match (&node.spec.name, node.status.state()) {
         (name, NodeState::Ready) => format!("node {name} is shutting down"),
-        (name, _) => format!("node {name} was shut down; it counts as failed after {minutes} minutes"),
+        (name, _) => {
+            format!("node {name} was shut down; it counts as failed after {minutes} minutes")
+        }
     });
     notes.collect()
 }
@@ -83,8 +85,14 @@ mod tests {
     #[test]
     fn only_host_shutdowns_explain_a_lost_quorum() {
         // Managers are ready, shutting down or failed.
-        let cases =
-            [("s", true), ("rs", true), ("rrs", false), ("rss", true), ("rsf", true), ("sff", false)];
+        let cases = [
+            ("s", true),
+            ("rs", true),
+            ("rrs", false),
+            ("rss", true),
+            ("rsf", true),
+            ("sff", false),
+        ];
         for (states, expected) in cases {
             let mut cluster = Cluster::default();
             for (number, state) in (1_u64..).zip(states.chars()) {

@@ -27,7 +27,10 @@ pub(crate) fn dependency_names(store: &Store, service: ServiceId) -> Vec<String>
 
 /// Returns whether the task's node is waiting for the task to be shut down.
 pub(super) fn is_due(store: &Store, task: &Task) -> bool {
-    task.status.is_stopped_by_host() && task.is_live() && store.is_shutting_down(task.node) && !task.status.is_unrepeatable(&task.spec, &task.ports)
+    task.status.is_stopped_by_host()
+        && task.is_live()
+        && store.is_shutting_down(task.node)
+        && !task.status.is_unrepeatable(&task.spec, &task.ports)
 }
 
 /// Stops the due tasks that cannot be handed over to a replacement. Returns whether there were any.
@@ -61,9 +64,8 @@ fn is_last_replica(store: &Store, task: &Task) -> bool {
         let all = store.service_tasks(task.service);
         all.filter(|other| other.id != task.id && other.is_live() && !store.is_lost(other))
     };
-    let outlasts = |other: &Arc<Task>| {
-        other.is_healthy() && (!is_due(store, other) || other.slot > task.slot)
-    };
+    let outlasts =
+        |other: &Arc<Task>| other.is_healthy() && (!is_due(store, other) || other.slot > task.slot);
     let may_start = |other: &Arc<Task>| other.slot != task.slot && other.status.error.is_empty();
     task.is_healthy() && !others().any(outlasts) && others().any(may_start)
 }
@@ -96,7 +98,11 @@ fn earlier<'a>(store: &'a Store, task: &Task) -> impl Iterator<Item = &'a Arc<Ta
 ///
 /// Restarts ignore dependencies, but after a reboot a client would fail on a database that is still
 /// starting. It waits only for dependencies that are returning too, so nothing else can keep it down.
-pub(super) fn waiting_reason(store: &Store, service: &Service, own: Option<&Task>) -> Option<String> {
+pub(super) fn waiting_reason(
+    store: &Store,
+    service: &Service,
+    own: Option<&Task>,
+) -> Option<String> {
     if service.spec.depends_on.is_empty() {
         return None;
     }

@@ -11,8 +11,8 @@ use super::leader_state::LeaderState;
 use super::restart::{Decision, decide, delay_start, preemption_backoff};
 use super::slots::{DesiredSlots, Slots, by_slot};
 use super::{
-    cron, dependency, global, host_shutdown, new_task, reaper, remove_task, slot_storage, stop, supersede_storage,
-    unreachable_reason,
+    cron, dependency, global, host_shutdown, new_task, reaper, remove_task, slot_storage, stop,
+    supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
 use crate::colocation;
@@ -272,7 +272,13 @@ impl Run<'_> {
         unmet.or_else(|| colocation::waiting_reason(self.store, &self.spec, task))
     }
 
-    fn release(&self, task: &Task, slot: &[&Arc<Task>], context: &Context<'_>, changes: &mut Changes) {
+    fn release(
+        &self,
+        task: &Task,
+        slot: &[&Arc<Task>],
+        context: &Context<'_>,
+        changes: &mut Changes,
+    ) {
         let waiting_for = self.waits_for(Some(task), slot).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
         // Never hold back a task that was already released.

@@ -18,8 +18,8 @@ use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, host_shutdown, new_task, reaper, remove_task, replicated, slot_storage, stop,
-    supersede_storage, unreachable_reason,
+    dependency, global, host_shutdown, new_task, reaper, remove_task, replicated, slot_storage,
+    stop, supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
@@ -487,7 +487,8 @@ impl SlotPass<'_> {
             return Some(reason.to_owned());
         }
         if host_shutdown::was_interrupted(self.tasks.iter().copied())
-            && let Some(reason) = host_shutdown::waiting_reason(self.pass.store, self.pass.service, own)
+            && let Some(reason) =
+                host_shutdown::waiting_reason(self.pass.store, self.pass.service, own)
         {
             return Some(reason);
         }

@@ -81,7 +81,8 @@ pub(crate) fn retry_now(
 pub(super) fn decide(policy: &RestartPolicy, last: &Task, now: SystemTime) -> Decision {
     // A user or a host shutdown stopped the container on its node, which is not a failure.
     if last.state() == TaskState::Shutdown {
-        if last.status.is_stopped_by_host() && last.status.is_unrepeatable(&last.spec, &last.ports) {
+        if last.status.is_stopped_by_host() && last.status.is_unrepeatable(&last.spec, &last.ports)
+        {
             return Decision::NoRestart;
         }
         // Rate-limit this case, because a malicious node could report it repeatedly.

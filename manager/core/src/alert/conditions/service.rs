@@ -13,8 +13,8 @@ use crate::alert::cause::Cause;
 use crate::alert::next_step;
 use crate::alert::planned::{self, Interruption, Interruptions};
 use crate::ingress::health::{Reports, ready_tasks};
-use crate::orchestrator::{counts, host_shutdown};
 use crate::orchestrator::diagnosis::{Diagnosis, diagnose};
+use crate::orchestrator::{counts, host_shutdown};
 use crate::store::{Service, Task};
 
 /// Time that a service gets to recover after the planned interruption of a service that it may use.
@@ -54,7 +54,9 @@ impl Scan<'_> {
         // This comes last, because the end of an interruption does not fix it.
         if let Some(task) = found.not_restarted {
             let text = match task.state() {
-                TaskState::Complete | TaskState::Shutdown => "has a stopped task that is not restarted",
+                TaskState::Complete | TaskState::Shutdown => {
+                    "has a stopped task that is not restarted"
+                }
                 _ => "has a failed task that is not restarted",
             };
             let (subject, cause) = (self.service_subject(service), Cause::of_task(task));

@@ -165,7 +165,9 @@ fn time_without_the_host_does_not_fail_an_update() {
     boot(&mut leader);
     for _ in 0..20 {
         step(&mut leader);
-        assert!(leader.cluster.store.services().all(|web| web.update.state() != UpdateState::Paused));
+        assert!(
+            leader.cluster.store.services().all(|web| web.update.state() != UpdateState::Paused)
+        );
     }
     leader.assert_converged("updated");
 }

@@ -55,14 +55,21 @@ impl BackupScheduler {
 
 /// Returns whether the volume's host has shut down, or the policy's dump command needs a service
 /// that is stopped or has just started.
-pub(super) fn awaits_start(store: &Store, volume: &Volume, policy: &BackupPolicy, now: SystemTime) -> bool {
+pub(super) fn awaits_start(
+    store: &Store,
+    volume: &Volume,
+    policy: &BackupPolicy,
+    now: SystemTime,
+) -> bool {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    store.is_shutting_down(volume.node) || service.is_some_and(|service| {
-        let stopped = store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
-        let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
-        let mut starts = boots.chain(service.run.changed_at);
-        service.is_stopped() || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
-    })
+    store.is_shutting_down(volume.node)
+        || service.is_some_and(|service| {
+            let stopped =
+                store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
+            let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
+            let mut starts = boots.chain(service.run.changed_at);
+            service.is_stopped() || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
+        })
 }
 
 pub(super) fn has_own_schedule(store: &Store, volume: &Volume) -> bool {
