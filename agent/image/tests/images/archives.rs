@@ -282,6 +282,30 @@ async fn multi_platform_image_survives_save_and_load() {
 }
 
 #[tokio::test]
+async fn attestation_does_not_hide_the_other_platforms() {
+    if skip_without_root() {
+        return;
+    }
+    let (server, store) = (Server::start().await, Store::new().await);
+    let images = ["amd64", "arm64", "unknown"]
+        .map(|name| (name, image_for(name, &[layer(&[("a", name)], LayerCompression::Gzip)])));
+    let listed = images.each_ref().map(|(name, image)| (*name, image));
+    server.manifest("app", "all", INDEX, &index(&listed));
+    let (name, anonymous) = (server.name("app:all"), Default::default());
+    for (architecture, image) in &images[..2] {
+        server.push("app", architecture, image);
+        let platform = format!("linux/{architecture}").parse().unwrap();
+        store.store.pull(&reference(&name), &platform, &anonymous, |_| ()).await.unwrap();
+    }
+
+    let other = Store::new().await;
+    load(&other, &save(&store, &[&name]).await).await.unwrap();
+    let digest = other.store.pin(&reference(&name), &anonymous).await.unwrap().digest;
+    let found = other.store.inspect_digest(&reference(&name), &digest, &anonymous).await;
+    assert_eq!(found.unwrap().platforms.len(), 2);
+}
+
+#[tokio::test]
 async fn empty_index_falls_back_to_docker_manifest() {
     if skip_without_root() {
         return;

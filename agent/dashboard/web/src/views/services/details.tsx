@@ -37,7 +37,7 @@ export function ServiceSummaryCard({ service }: { service: LiveService }) {
   );
 }
 
-export function ServiceSettings({ service: { spec } }: { service: Service }) {
+export function ServiceSettings({ service: { spec, imagePlatforms } }: { service: Service }) {
   const task = spec?.task;
   const container = task?.container;
   if (!spec || !task || !container) return null;
@@ -92,7 +92,7 @@ export function ServiceSettings({ service: { spec } }: { service: Service }) {
       <Property name="Constraints">
         <Tags values={task.placement?.constraints ?? []} />
       </Property>
-      {service.imagePlatforms
+      {imagePlatforms
         .filter(({ image }) => image === container.image)
         .map(({ image, platforms }) => (
           <Property key={image} name="Image platforms">
