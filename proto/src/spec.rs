@@ -15,6 +15,7 @@ pub mod namespace;
 pub mod pinning;
 pub mod platform;
 pub mod route;
+pub mod selinux;
 pub mod signal;
 pub mod template;
 pub mod tmpfs;

@@ -23,6 +23,7 @@ mod remove;
 mod runtime_request;
 pub(crate) mod secret_config_paths;
 mod security;
+mod selinux;
 mod start;
 mod stop;
 mod userns;

@@ -376,7 +376,7 @@ fn mount_stopped(
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
     if bare {
         clear_volatile_marker(&files.rootfs);
-        return mount_overlay(at, &files.rootfs).map(|()| None);
+        return mount_overlay(at, &files.rootfs, "").map(|()| None);
     }
     let user = files.users.map(|ids| user_namespace::create(ids, 0)).transpose()?;
     let user = user.map(|created| created.user);
@@ -385,7 +385,7 @@ fn mount_stopped(
         // Scratch space for the ID-mapped layers. The rootfs is mounted over it.
         mount(Some("tmpfs"), at, Some("tmpfs"), MsFlags::empty(), none)?;
     }
-    let root = mount_root(at, &files.rootfs, at, files.users.zip(handle))?;
+    let root = mount_root(at, &files.rootfs, at, files.users.zip(handle), "")?;
     let mut nesting = MountTracker::new(&files.mounts);
     let mut in_memory = Vec::new();
     for mount in &files.mounts {

@@ -3,6 +3,7 @@
 //! It sets up the container, reports that it is ready, waits for the start message and execs.
 //! Errors are reported to the shim over a pipe. The pipe closing on exec signals success.
 
+mod file_labels;
 pub(crate) mod hooks;
 mod idmap;
 mod image_mount;

@@ -1,6 +1,7 @@
 //! Converts a container's host configuration: devices, privileges, namespaces, logging and links.
 
 use shoal_proto::spec::log as logs;
+use shoal_proto::spec::selinux::{self, LabelOptions};
 use shoal_proto::v1::{ContainerSpec, LogDriver};
 
 use super::{device, namespace};
@@ -95,7 +96,12 @@ fn security(
                 .seccomp_profile(file)
                 .map(|profile| format!("seccomp={profile}"))
                 .map_err(|error| format!("cannot read {file}: {error}")),
-            ("apparmor" | "label", value) if !value.is_empty() => Ok(format!("{name}={value}")),
+            ("disable", "") => Ok("label=disable".to_owned()),
+            ("label", value) => LabelOptions::default()
+                .set(value)
+                .map(|()| format!("label={value}"))
+                .map_err(|error| error.to_string()),
+            ("apparmor", value) if !value.is_empty() => Ok(format!("{name}={value}")),
             ("systempaths", "unconfined") => Ok(format!("{name}={value}")),
             _ => Err(format!(
                 "unknown option {text:?}; valid values: no-new-privileges, seccomp=, apparmor=, \
@@ -112,6 +118,7 @@ fn security(
             Err(rule) => log.error(item.location, format!("{path}: {rule}")),
         }
     }
+    selinux::drop_unused_relabeling(spec);
 }
 
 fn logging(service: &mut Section<'_>, log: &mut Log) -> Option<LogDriver> {

@@ -144,8 +144,7 @@ fn read_mount(names: &ProjectIndex<'_>, mut section: Section<'_>, log: &mut Log)
             _ => Err("expected enabled, disabled, writable or readonly"),
         });
         recursive.unwrap_or_default().clone_into(&mut mount.recursive);
-        // Neither directories nor containers get SELinux labels.
-        bind.ignore(&["selinux"]);
+        mount.relabel = bind.text("selinux").unwrap_or_default();
         bind.finish(log);
     }
     if let Some(mut volume) = section.subsection("volume") {

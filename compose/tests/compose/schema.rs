@@ -294,7 +294,7 @@ impl Schema {
 
 /// Attributes that are accepted but ignored. Docker Compose also ignores them when deploying on
 /// Linux.
-const IGNORED: [&str; 19] = [
+const IGNORED: [&str; 18] = [
     "models.*",
     "networks.*.ipam.options",
     "services.*.attach",
@@ -312,7 +312,6 @@ const IGNORED: [&str; 19] = [
     "services.*.gpus.options",
     "services.*.isolation",
     "services.*.ports.app_protocol",
-    "services.*.volumes.bind.selinux",
     "services.*.volumes.consistency",
 ];
 

@@ -55,9 +55,9 @@ pub fn volume(text: &str) -> Result<Mount, MountError> {
         match option {
             "ro" | "rw" => mount.read_only = option == "ro",
             "nocopy" if !is_path => mount.no_copy = true,
-            // Ignore SELinux labels and macOS consistency modes, as Docker does on hosts without
-            // them.
-            "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            "z" | "Z" => mount.relabel = option.to_owned(),
+            // Ignore macOS consistency modes, as Docker does on Linux.
+            "cached" | "delegated" | "consistent" => {}
             _ if is_path && PROPAGATIONS.contains(&option) => mount.propagation = option.to_owned(),
             other => return Err(MountError::UnknownOption(other.to_owned())),
         }

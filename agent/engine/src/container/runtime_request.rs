@@ -19,6 +19,7 @@ use shoal_runtime::{AppArmor, CreateRequest, Namespace, Namespaces, Rootfs, Secc
 use super::docker_socket::SocketMounts;
 use super::mount_sources::MountSources;
 use super::namespaces::{UnknownMode, namespaces};
+use super::selinux::{Labels, relabel};
 use super::{cdi, devices, etc_files, limits, log, mounts, security, userns};
 use crate::node::Node;
 
@@ -124,6 +125,7 @@ pub(crate) fn check(
     }
     spec::build(options)?;
     let security = security::parse(&spec.security)?;
+    Labels::of("check", spec)?;
     shoal_runtime::check_seccomp(&security.seccomp)?;
     capability::set(&spec.cap_add, &spec.cap_drop)?;
     if !spec.stop_signal.is_empty() && signal::parse(&spec.stop_signal).is_none() {
@@ -194,13 +196,20 @@ pub(crate) fn build(
             options.sysctls.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
-    let etc_files = network_files(node, wanted)?;
+    let mut etc_files = network_files(node, wanted)?;
     let mut mounts = shared_memory(&sandbox.namespaces.ipc)?;
     super::host_sockets::check(spec, &requested, &sources)?;
-    let built = mounts::build(node, id, &requested, &sources)?;
+    let mut built = mounts::build(node, id, &requested, &sources)?;
+    let (labels, mut files) = (Labels::of(id, spec)?, sandbox.files.clone());
+    for (mount, built) in requested.iter().zip(&mut built) {
+        relabel(built, labels.for_source(node, id, mount, &sources)?);
+    }
+    files.iter_mut().for_each(|file| relabel(file, labels.private.as_deref()));
+    // Containers that join this network use the same /etc files.
+    etc_files.iter_mut().for_each(|file| relabel(file, labels.shared.as_deref()));
     sources.log_symlinks(id, spec);
     sources.record(id)?;
-    mounts.extend(mounts::with_etc_files(mounts::with_files(built, &sandbox.files), etc_files));
+    mounts.extend(mounts::with_etc_files(mounts::with_files(built, &files), etc_files));
     if let Some(socket) = &docker_socket {
         mounts.extend(socket.mounts(node, id)?);
     }
@@ -242,6 +251,9 @@ pub(crate) fn build(
     let log = log::prepare(node, wanted, &options.args)?;
     let mut built = spec::build(options)?;
     built.set_hooks(hooks(&edits)?);
+    if let Some(linux) = built.linux_mut() {
+        linux.set_mount_label(labels.private);
+    }
     let socket = docker_socket.map(|mounts| mounts.socket(node, &rootfs, &user, namespaces.user));
     Ok(CreateRequest {
         held_socket: socket.transpose()?,
@@ -261,7 +273,7 @@ pub(crate) fn build(
         },
         namespaces,
         apparmor,
-        label: security.label,
+        label: labels.process,
         cgroup_parent: spec.cgroup_parent.clone(),
     })
 }

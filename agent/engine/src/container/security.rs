@@ -11,7 +11,6 @@ pub(super) struct Security {
     pub(super) seccomp: Seccomp,
     pub(super) no_new_privileges: bool,
     pub(super) apparmor: AppArmor,
-    pub(super) label: String,
     pub(super) unconfined_paths: bool,
 }
 
@@ -41,13 +40,8 @@ pub(super) fn parse(options: &[String]) -> anyhow::Result<Security> {
                 }
                 security.apparmor = AppArmor::Profile(profile.to_owned());
             }
-            ("label", "disable") => security.label.clear(),
-            ("label", label) if !label.is_empty() => {
-                if !Path::new("/sys/fs/selinux/enforce").exists() {
-                    bail!("label={label}: this host has no SELinux");
-                }
-                security.label = label.to_owned();
-            }
+            // The `selinux` module reads these options.
+            ("label", _) | ("disable", "") => {}
             ("systempaths", "unconfined") => security.unconfined_paths = true,
             _ => {
                 bail!(

@@ -20,12 +20,14 @@ pub(super) fn is_image_mount(entry: &Mount) -> bool {
 }
 
 /// Returns a detached mount of the image or its subpath. `at` is used as a temporary mount point.
-/// With a user namespace, the layers are first ID-mapped under `mapped`.
+/// With a user namespace, the layers are first ID-mapped under `mapped`. `extra` is appended to the
+/// mount options.
 pub(super) fn tree(
     entry: &Mount,
     at: &Path,
     mapped: &Path,
     user: Option<BorrowedFd<'_>>,
+    extra: &str,
 ) -> io::Result<OwnedFd> {
     let options = Options::from_mount(entry);
     let layers = options.data.iter().find_map(|option| option.strip_prefix(LAYERS));
@@ -38,15 +40,15 @@ pub(super) fn tree(
             let rootfs = Rootfs::Overlay { lower: layers, upper, work, is_volatile: true };
             match user {
                 Some(user) => idmap::map_layers(&rootfs, mapped, user)
-                    .and_then(|rootfs| mount_overlay(at, &rootfs)),
-                None => mount_overlay(at, &rootfs),
+                    .and_then(|rootfs| mount_overlay(at, &rootfs, extra)),
+                None => mount_overlay(at, &rootfs, extra),
             }
         }
         _ => {
             if let Some(user) = user {
                 layers = idmap::map_lower(&layers, mapped, user).map_err(io::Error::other)?;
             }
-            mount_layers(at, &layers, "")
+            mount_layers(at, &layers, extra)
         }
     };
     mounted.map_err(io::Error::other)?;

@@ -7,7 +7,7 @@ use oci_spec::runtime::Mount;
 use rustix::fs::ResolveFlags;
 
 use super::propagation;
-use crate::spec::{
+use crate::spec::{RELABEL_PREFIX,
     NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLAIN_SOURCE, PRIVATE_DEVICE, SUBPATH_PREFIX,
     TRUSTED_SYMLINKS,
 };
@@ -72,6 +72,7 @@ impl Options {
                 | "norelatime" | "nostrictatime" => MsFlags::empty(),
                 // These apply before the mount is attached.
                 OPTIONAL | PRIVATE_DEVICE | TRUSTED_SYMLINKS => continue,
+                _ if option.starts_with(RELABEL_PREFIX) => continue,
                 "idmap" => {
                     parsed.map_owners = true;
                     continue;

@@ -29,7 +29,7 @@ use super::mount_options::{MS_NOSYMFOLLOW, Options};
 use super::nested_mounts::{
     MountPoint, MountTracker, image_symlink_error, inside_procfs_error, is_kernel_path,
 };
-use super::{hooks, idmap, image_mount, private_device, propagation, shared_memory, shared_procfs};
+use super::{file_labels, hooks, idmap, image_mount, private_device, propagation, shared_memory, shared_procfs};
 use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::launch::namespace_fds::SharedNamespaces;
@@ -95,19 +95,24 @@ pub(super) fn set_up(
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)
         .context("make mounts private")?;
     let at = dir.join("rootfs");
+    let label = file_labels::mount_option(plan);
     let mut mounts: Vec<Mount> = entries().cloned().collect();
     for ((number, entry), tree) in mounts.iter_mut().enumerate().zip(&mut trees) {
         if let Some(tree) = tree.as_mut().filter(|_| has_option(entry, PRIVATE_DEVICE)) {
-            private_device::substitute(entry, tree, &at, plan.ids)
+            private_device::substitute(entry, tree, &at, plan.ids, &label)
                 .map_err(|error| context(entry, error))?;
+        }
+        if let Some(tree) = tree.as_ref() {
+            file_labels::relabel(entry, tree)
+                .with_context(|| format!("relabel {} for SELinux", entry.destination().display()))?;
         }
         if image_mount::is_image_mount(entry) {
             let mapped = dir.join(format!("image-{number}"));
-            let image = image_mount::tree(entry, &at, &mapped, user);
+            let image = image_mount::tree(entry, &at, &mapped, user, &label);
             *tree = Some(image.map_err(|error| context(entry, error))?);
         }
     }
-    let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user))?;
+    let root = mount_root(&at, &plan.rootfs, &dir.join("layers"), plan.ids.zip(user), &label)?;
     create_marker_files(&root).context("create /.dockerenv and /etc/mtab")?;
     let mut nesting = MountTracker::new(&mounts);
     for (entry, tree) in mounts.iter().zip(trees) {
@@ -156,21 +161,23 @@ fn check_deferred_mounts(
 }
 
 /// Mounts a container's rootfs. With a user namespace, the layers are first ID-mapped under
-/// `mapped`, and this process then creates files as the container's root user.
+/// `mapped`, and this process then creates files as the container's root user. `extra` is appended
+/// to the mount options.
 pub(crate) fn mount_root(
     at: &Path,
     rootfs: &Rootfs,
     mapped: &Path,
     users: Option<(IdRange, BorrowedFd<'_>)>,
+    extra: &str,
 ) -> Result<Root, SetupError> {
     clear_volatile_marker(rootfs);
     match users {
         Some((ids, user)) => {
             let mapped = idmap::map_layers(rootfs, mapped, user)?;
             idmap::set_fs_ids(ids)?;
-            mount_overlay(at, &mapped)?;
+            mount_overlay(at, &mapped, extra)?;
         }
-        None => mount_overlay(at, rootfs)?,
+        None => mount_overlay(at, rootfs, extra)?,
     }
     let root = Root::at(at).with_context(|| format!("open {}", at.display()))?;
     Ok(root.with_users(users.map(|(ids, _)| ids)))
@@ -184,12 +191,12 @@ pub(crate) fn clear_volatile_marker(rootfs: &Rootfs) {
     let _ = shoal_files::remove_tree(&work.join("work/incompat"));
 }
 
-pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs) -> Result<(), SetupError> {
+pub(crate) fn mount_overlay(root: &Path, rootfs: &Rootfs, extra: &str) -> Result<(), SetupError> {
     let Rootfs::Overlay { lower, upper, work, is_volatile } = rootfs;
     // Override the kernel defaults so that the upper directory holds all changes, as diff and
     // commit require. With `index=on`, a local user holding a stopped container's mount could
     // prevent its restart.
-    let mut writable = ",redirect_dir=off,metacopy=off,index=off".to_owned();
+    let mut writable = format!("{extra},redirect_dir=off,metacopy=off,index=off");
     writable += &format!(",upperdir={},workdir={}", upper.display(), work.display());
     if *is_volatile {
         writable += ",volatile";
@@ -363,6 +370,9 @@ fn mount_new(
     check_target(entry.destination(), &target, kind == "proc")?;
     if !is_dir(&target)? {
         return Err(Errno::ENOTDIR.into());
+    }
+    if matches!(kind, "tmpfs" | "devpts") {
+        data.extend(file_labels::mount_option(plan).strip_prefix(',').map(str::to_owned));
     }
     let data = (!data.is_empty()).then(|| data.join(","));
     let source = entry.source().as_deref().unwrap_or(Path::new(kind));

@@ -25,12 +25,14 @@ pub(super) fn substitute(
     tree: &mut OwnedFd,
     scratch: &Path,
     ids: Option<IdRange>,
+    extra_options: &str,
 ) -> io::Result<()> {
     let found = fstat(&*tree)?;
     if !device::is_harmless(kind(&found), found.st_rdev) || major(found.st_rdev) != MEMORY_MAJOR {
         return Ok(());
     }
-    mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::MS_NOSUID, Some("size=4k"))?;
+    let options = format!("size=4k{extra_options}");
+    mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::MS_NOSUID, Some(&*options))?;
     let node = scratch.join("device");
     mknodat(CWD, &node, kind(&found), Mode::empty(), found.st_rdev)?;
     fs::set_permissions(&node, Permissions::from_mode(0o666))?;

@@ -31,8 +31,8 @@ pub(in crate::command) struct HostConfigArgs {
     /// Grant all capabilities and devices, and disable path masking and seccomp
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true, value_name = "true|false")]
     privileged: Option<bool>,
-    /// Security options (seccomp=FILE|unconfined, no-new-privileges, apparmor=PROFILE, label=LABEL,
-    /// systempaths=unconfined)
+    /// Security options (seccomp=FILE|unconfined, no-new-privileges, apparmor=PROFILE,
+    /// label=user|role|type|level|filetype:VALUE, label=disable, systempaths=unconfined)
     #[arg(long, value_name = "OPTION")]
     security_opt: Vec<String>,
     /// User namespace: host, or remapped to use IDs that are unassigned on the host

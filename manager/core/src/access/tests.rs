@@ -120,6 +120,7 @@ fn host_access_needs_the_grant_that_the_error_names() {
         ("host", |spec| spec.privileged = true),
         ("host", |spec| spec.pid_mode = "host".into()),
         ("host", |spec| spec.cgroup_parent = "system.slice".into()),
+        ("host", |spec| spec.security = vec!["label=type:spc_t".into()]),
         ("host", |spec| spec.security = vec!["seccomp=unconfined".into()]),
         ("host", |spec| {
             spec.pre_stop =

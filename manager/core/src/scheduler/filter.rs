@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_proto::spec::selinux;
 use shoal_proto::Feature;
 use shoal_proto::spec::log::Retention;
 use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
@@ -20,7 +21,8 @@ pub(super) enum Rejection {
     Unschedulable(NodeCondition),
     Encryption,
     LogRetention,
-    Outdated,
+    /// The agent is too old for the given purpose.
+    Outdated(&'static str),
     Platform,
     Image(String),
     Cpu,
@@ -72,8 +74,8 @@ impl Rejection {
             Self::LogRetention => {
                 format!("{} an upgrade for the log retention options", verb("needs", "need"))
             }
-            Self::Outdated => {
-                format!("{} an upgrade to deliver project files", verb("needs", "need"))
+            Self::Outdated(purpose) => {
+                format!("{} an upgrade to {purpose}", verb("needs", "need"))
             }
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
@@ -184,11 +186,15 @@ pub(super) fn older(handed_over: Option<&HandedOver>) -> &[Arc<Task>] {
     handed_over.map(|handed_over| handed_over.older.as_slice()).unwrap_or_default()
 }
 
-/// Rejects an agent that cannot merge the task's project files into their volume.
+/// Rejects an agent that cannot merge the task's project files into their volume, or label it.
 fn version(task: &Task, load: &NodeLoad) -> Option<Rejection> {
-    let is_outdated = !Feature::ProjectFiles.is_in(load.node.description.protocol)
-        && task.spec.container().payloads.iter().any(|used| used.merge);
-    is_outdated.then_some(Rejection::Outdated)
+    let lacks = |feature: Feature| !feature.is_in(load.node.description.protocol);
+    let container = task.spec.container();
+    if lacks(Feature::ProjectFiles) && container.payloads.iter().any(|used| used.merge) {
+        return Some(Rejection::Outdated("deliver project files"));
+    }
+    (lacks(Feature::SelinuxLabels) && selinux::is_confined(container))
+        .then_some(Rejection::Outdated("accept SELinux labels"))
 }
 
 fn ready(load: &NodeLoad) -> Option<Rejection> {

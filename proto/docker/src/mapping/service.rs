@@ -25,14 +25,10 @@ type Labels = BTreeMap<String, String>;
 const DEFAULT_MONITOR: i64 = 5_000_000_000;
 
 const USE_CTL: &str = "set it in a compose file and use `ctl deploy`";
-const UNSUPPORTED: [(&str, &str); 13] = [
+const UNSUPPORTED: [(&str, &str); 9] = [
     ("TaskTemplate.PluginSpec", "run a container instead"),
     ("TaskTemplate.NetworkAttachmentSpec", "use `docker network connect`"),
     ("TaskTemplate.ContainerSpec.Privileges.CredentialSpec", "it is for Windows; use a secret"),
-    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.User", USE_CTL),
-    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Role", USE_CTL),
-    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Type", USE_CTL),
-    ("TaskTemplate.ContainerSpec.Privileges.SELinuxContext.Level", USE_CTL),
     ("TaskTemplate.ContainerSpec.Mounts.ClusterOptions", "use a local or NFS volume"),
     ("TaskTemplate.Resources.Reservations.GenericResources.NamedResourceSpec", "reserve a count"),
     ("TaskTemplate.Resources.SwapBytes", USE_CTL),

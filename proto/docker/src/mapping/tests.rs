@@ -47,7 +47,7 @@ const NOT_IN_SERVICE: &[(&str, &str)] = &[
     ("ContainerLimits", "cpu_shares cpu_quota cpu_period cpuset_cpus cpuset_mems block_io"),
     ("ContainerLimits", "memory_swap_bytes memory_reservation_bytes memory_swappiness"),
     ("ContainerLimits", "oom_kill_disable"),
-    ("Mount", "external inherited node_id"),
+    ("Mount", "external inherited node_id relabel"),
     ("PayloadReference", "env writable merge"),
 ];
 

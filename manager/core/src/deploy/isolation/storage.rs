@@ -175,6 +175,8 @@ impl Isolation<'_> {
     }
 
     fn make_read_only(&mut self, service: &str, mount: &mut Mount) {
+        // A new label could lock the original out of its files.
+        mount.relabel.clear();
         if mount.recursive == "writable" {
             (mount.read_only, mount.recursive) = (false, String::new());
         }

@@ -53,6 +53,7 @@ const KEYS: &[(&str, &str)] = &[
     ("tmpfs_options", "tmpfs.options"),
     ("create_host_path", "bind.create_host_path"),
     ("propagation", "bind.propagation"),
+    ("relabel", "bind.selinux"),
     ("recursive", "bind.recursive"),
     ("no_copy", "volume.nocopy"),
     ("subpath", "volume.subpath"),

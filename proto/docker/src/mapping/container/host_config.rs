@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::Value as Json;
+use shoal_proto::spec::selinux;
 use shoal_proto::v1::{self, LogDriver, MountType};
 
 use super::{Reference, ReferenceKind, ports};
@@ -72,6 +73,8 @@ pub(super) const FIELDS: &[Field] = &[
 
 /// Applies the rules that span several fields.
 pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()> {
+    selinux::check(spec).map_err(RequestError::invalid)?;
+    selinux::drop_unused_relabeling(spec);
     for one in &spec.mounts {
         let source = &one.source;
         match one.r#type() {
@@ -105,7 +108,12 @@ fn or(text: &str, fallback: &str) -> Value {
 
 /// Returns a mount in the notation of `Binds`, unless that would lose options.
 fn short_notation(one: &v1::Mount) -> Option<String> {
-    let mode = if one.read_only { ":ro" } else { "" };
+    let mode = match (one.read_only, one.relabel.as_str()) {
+        (false, "") => String::new(),
+        (true, "") => ":ro".to_owned(),
+        (false, relabel) => format!(":{relabel}"),
+        (true, relabel) => format!(":ro,{relabel}"),
+    };
     let short = format!("{}:{}{mode}", one.source, one.target);
     let parsed = short_mount::volume(&short).ok()?;
     (mount::show(&parsed).to_json() == mount::show(one).to_json()).then_some(short)

@@ -5,6 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::Value as Json;
 use shoal_proto::ProtoDuration;
+use shoal_proto::spec::selinux::LabelOptions;
 use shoal_proto::v1::{self, ContainerSpec, PayloadKind, VolumeReplicas};
 
 use crate::mapping::field::{Field, Settings, field, value};
@@ -174,6 +175,10 @@ struct Privileges {
 #[serde(default, rename_all = "PascalCase")]
 struct SeLinux {
     disable: bool,
+    user: String,
+    role: String,
+    r#type: String,
+    level: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -185,8 +190,16 @@ struct Confinement {
 
 fn show_privileges(spec: &ContainerSpec) -> Value {
     let option = |prefix| spec.security.iter().find_map(|one| one.strip_prefix::<&str>(prefix));
+    let labels = LabelOptions::parse(&spec.security).unwrap_or_default();
+    let part = |part: Option<&str>| Value::from(part.unwrap_or_default()).or_omitted();
     unless_empty(object! {
-        "SELinuxContext": unless_empty(object! { "Disable": option("label=") == Some("disable") }),
+        "SELinuxContext": unless_empty(object! {
+            "Disable": labels.disable,
+            "User": part(labels.user),
+            "Role": part(labels.role),
+            "Type": part(labels.process_type),
+            "Level": part(labels.level),
+        }),
         "Seccomp": match option("seccomp=") {
             None => Value::OMITTED,
             Some("unconfined") => object! { "Mode": "unconfined" },
@@ -221,7 +234,11 @@ fn security(privileges: &Privileges) -> Result<Vec<String>> {
         ("apparmor", choice("AppArmor.Mode", &app_armor.mode, &app_armor_modes)?),
         ("label", selinux_context.disable.then_some("disable")),
     ];
-    Ok(options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?))).collect())
+    let options = options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    let SeLinux { user, role, r#type, level, .. } = selinux_context;
+    let labels = [("user", user), ("role", role), ("type", r#type), ("level", level)];
+    let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
+    Ok(options.chain(labels.map(|(part, value)| format!("label={part}:{value}"))).collect())
 }
 
 #[derive(Default, Deserialize)]

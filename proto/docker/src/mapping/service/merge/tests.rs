@@ -133,7 +133,6 @@ fn every_field_can_be_read_back_set_and_cleared() {
 fn unsupported_isolation_and_data_settings_are_refused() {
     for container in [
         json!({ "Isolation": "hyperv" }),
-        json!({ "Privileges": { "SELinuxContext": { "Level": "s0" } } }),
         json!({ "Mounts": [{ "Type": "cluster", "Target": "/a" }] }),
         json!({ "Mounts": [{ "Type": "volume", "Target": "/a", "VolumeOptions": { "DriverConfig": { "Name": "x" } } }] }),
     ] {
