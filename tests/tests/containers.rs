@@ -7,6 +7,7 @@ mod interrupted;
 mod kernel;
 mod output;
 mod restarts;
+mod selinux;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -5713,7 +5713,7 @@ pub struct ContainerSpec {
     #[prost(string, repeated, tag = "34")]
     pub cdi_devices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Security options: "seccomp=unconfined", "seccomp=PROFILE_JSON", "no-new-privileges",
-    /// "apparmor=PROFILE", "label=LABEL", "systempaths=unconfined".
+    /// "apparmor=PROFILE", "label=OPTION", "systempaths=unconfined".
     #[prost(string, repeated, tag = "35")]
     pub security: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Network mode: "" (use the attached networks), "host", "none", "container:ID" or "service:NAME".

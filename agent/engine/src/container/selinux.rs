@@ -173,7 +173,8 @@ mod tests {
     #[test]
     fn containers_share_a_level_only_with_the_same_private_sources() {
         let level = |id: &str, source: &str, relabel: &str| {
-            let mount = Mount { source: source.into(), relabel: relabel.into(), ..Mount::default() };
+            let mount =
+                Mount { source: source.into(), relabel: relabel.into(), ..Mount::default() };
             default_level(id, &ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() })
         };
         assert_eq!(level("a", "/x", "Z"), level("b", "/x", "Z"));

@@ -7,9 +7,9 @@ use oci_spec::runtime::Mount;
 use rustix::fs::ResolveFlags;
 
 use super::propagation;
-use crate::spec::{RELABEL_PREFIX,
-    NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLAIN_SOURCE, PRIVATE_DEVICE, SUBPATH_PREFIX,
-    TRUSTED_SYMLINKS,
+use crate::spec::{
+    NO_SYMLINKS, NON_RECURSIVE_READ_ONLY, OPTIONAL, PLAIN_SOURCE, PRIVATE_DEVICE, RELABEL_PREFIX,
+    SUBPATH_PREFIX, TRUSTED_SYMLINKS,
 };
 
 /// Mount flag that disables following symlinks (mount(2)).

@@ -29,7 +29,10 @@ use super::mount_options::{MS_NOSYMFOLLOW, Options};
 use super::nested_mounts::{
     MountPoint, MountTracker, image_symlink_error, inside_procfs_error, is_kernel_path,
 };
-use super::{file_labels, hooks, idmap, image_mount, private_device, propagation, shared_memory, shared_procfs};
+use super::{
+    file_labels, hooks, idmap, image_mount, private_device, propagation, shared_memory,
+    shared_procfs,
+};
 use crate::error::{Context, SetupError};
 use crate::init_config::{IdRange, Plan, Rootfs};
 use crate::launch::namespace_fds::SharedNamespaces;
@@ -103,8 +106,9 @@ pub(super) fn set_up(
                 .map_err(|error| context(entry, error))?;
         }
         if let Some(tree) = tree.as_ref() {
-            file_labels::relabel(entry, tree)
-                .with_context(|| format!("relabel {} for SELinux", entry.destination().display()))?;
+            file_labels::relabel(entry, tree).with_context(|| {
+                format!("relabel {} for SELinux", entry.destination().display())
+            })?;
         }
         if image_mount::is_image_mount(entry) {
             let mapped = dir.join(format!("image-{number}"));

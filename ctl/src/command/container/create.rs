@@ -48,6 +48,7 @@ pub(super) async fn create(
     }
     change(&mut config);
     let spec = config.spec.get_or_insert_default();
+    shoal_proto::spec::selinux::drop_unused_relabeling(spec);
     // Do not send the user's proxy settings or credentials to a node that the user did not choose.
     let is_trusted = !client.is_proxied;
     if is_trusted {

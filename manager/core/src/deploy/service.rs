@@ -62,6 +62,7 @@ pub fn create_service(
 ) -> Result<ServiceId, DeployError> {
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
+    validate::protocol(store, &spec)?;
     if let Some(other) = store.service_by_name(&spec.name) {
         let name = spec.name;
         return Err(match other.removing {
@@ -101,6 +102,7 @@ pub fn update_service(
     }
     canonicalize(&mut spec.ports);
     validate::service(&spec, context.now)?;
+    validate::protocol(store, &spec)?;
     validate::immutable_fields(service, &spec)?;
     resolve_names(store, &mut spec, context, changes)?;
     check_claims(store, &spec)?;

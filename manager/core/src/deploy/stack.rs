@@ -59,6 +59,9 @@ pub fn deploy_stack(
     services.for_each(|service| canonicalize(&mut service.ports));
     let overrides = super::isolate_clone(store, &mut spec);
     validate::stack(&spec, context.now)?;
+    for service in spec.services.iter().flat_map(|one| &one.spec) {
+        validate::protocol(store, service)?;
+    }
     backup::check_stack(store, &spec, context.now)
         .map_err(|(name, error)| DeployError::Backup { name, error })?;
     let spec = label::with_stack(spec);

@@ -10,10 +10,11 @@ use std::time::SystemTime;
 
 use ipnet::IpNet;
 
+use shoal_proto::Feature;
 use shoal_proto::net::port::format_range;
 use shoal_proto::net::{dual_stack, interface, resolver};
 use shoal_proto::spec::namespace::NamespaceMode;
-use shoal_proto::spec::volume;
+use shoal_proto::spec::{selinux, volume};
 use shoal_proto::v1::{
     ContainerSpec, GenericReservation, MountType, PortProtocol, PortSpec, PublishMode, ServiceSpec,
     StackSpec, TaskSpec, service_mode,
@@ -22,7 +23,8 @@ use shoal_proto::v1::{
 use super::{DeployError, STACK_LABEL};
 use crate::name::{NAME_RULE, is_name};
 use crate::network;
-use crate::store::Service;
+use crate::store::{Service, Store};
+use crate::upgrade::cluster_protocol;
 
 /// Maximum number of replicas per service. A generous limit that guards against typos.
 const MAX_REPLICAS: u64 = 100_000;
@@ -160,9 +162,20 @@ pub(super) fn service(spec: &ServiceSpec, now: SystemTime) -> Result<(), SpecErr
             return Err(invalid(&object, rule));
         }
         dns_settings(&object, container)?;
+        selinux::check(container).map_err(|error| invalid(&object, error.to_string()))?;
         namespaces(&object, container)?;
     }
     ports(&object, &spec.ports)
+}
+
+/// Rejects settings that an older manager would drop.
+pub(super) fn protocol(store: &Store, spec: &ServiceSpec) -> Result<(), SpecError> {
+    let relabels = spec.task().container().mounts.iter().any(|mount| !mount.relabel.is_empty());
+    if relabels && !Feature::SelinuxLabels.is_in(cluster_protocol(store)) {
+        let rule = "upgrade all managers to use the mount options z and Z with a label option";
+        return Err(invalid(&format!("service {:?}", spec.name), rule));
+    }
+    Ok(())
 }
 
 /// Validates volume options and names, which become directory names on nodes. Templated names are

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_proto::spec::selinux;
 use shoal_proto::Feature;
 use shoal_proto::spec::log::Retention;
+use shoal_proto::spec::selinux;
 use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, HostPort, NodeLoad};
@@ -33,8 +33,14 @@ pub(super) enum Rejection {
     MaxReplicas(u64),
     Volume(String),
     OtherData(String),
-    Affinity { service: String, topology: String },
-    AntiAffinity { service: String, topology: String },
+    Affinity {
+        service: String,
+        topology: String,
+    },
+    AntiAffinity {
+        service: String,
+        topology: String,
+    },
     Constraint(String),
     Colocation(String),
 }

@@ -234,7 +234,8 @@ fn security(privileges: &Privileges) -> Result<Vec<String>> {
         ("apparmor", choice("AppArmor.Mode", &app_armor.mode, &app_armor_modes)?),
         ("label", selinux_context.disable.then_some("disable")),
     ];
-    let options = options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    let options =
+        options.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     let SeLinux { user, role, r#type, level, .. } = selinux_context;
     let labels = [("user", user), ("role", role), ("type", r#type), ("level", level)];
     let labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
