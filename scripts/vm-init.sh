@@ -5,7 +5,7 @@ if [ ! -d /tests ]; then
     /bin/busybox --install -s /bin
     mount -t proc proc /proc
     mount -t devtmpfs dev /dev
-    for module in virtio_pci virtio_blk ext4; do modprobe -q $module; done
+    for module in virtio_pci virtio_blk crc32c_generic ext4; do modprobe -q $module; done
     mount -t ext4 /dev/vda /new || poweroff -f
     exec switch_root /new /init
 fi
