@@ -18,15 +18,15 @@ from pathlib import Path
 LAYERS = {
     "manager/core/src": "clock_random text store"
     " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
-    " network_change network_path payload_version raft_membership"
+    " host_features network_change network_path payload_version raft_membership"
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"
     " restore_point stack_clone view watch"
     " < access dispatch recovery stack_restore stack_rollout",
-    "agent/src": "host config < cluster < distribution < session metrics < api < server < daemon",
+    "agent/src": "host config < cluster < distribution < session metrics < api < server check < daemon",
     "agent/engine/src": "host client_disconnect directory_size log_driver span"
     " < volume log_shipper task_logs < node"
-    " < container < task < standalone < helper < build backup volume_steps < ops < grpc",
+    " < container < task < standalone < helper < build backup check volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
     "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"

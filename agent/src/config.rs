@@ -198,6 +198,11 @@ pub(crate) struct Arguments {
     #[arg(long, hide = true)]
     pub(crate) detach_shims: bool,
 
+    /// Test whether this host can run containers, print a fix for each problem and exit. Needs no
+    /// cluster, and does not affect a running agent
+    #[arg(long, conflicts_with = "end_containers")]
+    pub(crate) check: bool,
+
     /// Print the manual page
     #[arg(long, hide = true)]
     pub(crate) manual: bool,

@@ -81,6 +81,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
     let mut power_off = signal(SignalKind::from_raw(nix::libc::SIGPWR))?;
     let (docker_api, docker_sockets, _docker_files) = DockerServer::bind(&config)?;
     let node = open_node(&config, &identity, listen, advertised.clone(), docker_sockets).await?;
+    shoal_engine::check::spawn_monitor(node.clone());
     let managers = Managers::new(advertised.clone());
     let setup = ManagerSetup {
         data_dir: config.data_dir.clone(),
@@ -119,7 +120,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         restart.clone(),
     );
     let usage = UsageMonitor::open(standalone.clone());
-    let stats = StatsApi { usage: usage.clone(), node: node.clone() };
+    let stats = StatsApi { usage: usage.clone(), standalone: standalone.clone() };
     let apis = server::Apis { builds, images, containers, volumes, blobs, lock, restore, stats };
     let handlers = apis.into_handlers().await;
     let router = Router::new(
@@ -417,12 +418,10 @@ pub(crate) async fn wait_for_data_dir(config: &Config) -> anyhow::Result<()> {
 }
 
 fn check_root() -> anyhow::Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        bail!(
-            "the agent must run as root to create namespaces, mounts and firewall rules; try sudo"
-        );
+    match shoal_engine::check::obstacle() {
+        Some(finding) => bail!(finding.summary()),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {

@@ -8,6 +8,7 @@ pub(crate) mod dir_lock;
 pub(crate) mod dir_permissions;
 pub(crate) mod heap;
 pub(crate) mod identity;
+mod logged_problems;
 pub(crate) mod logging;
 pub(crate) mod private_dirs;
 pub(crate) mod systemd;

@@ -1,6 +1,7 @@
 //! `agent`: the daemon on each node. It runs containers, and on managers the control plane.
 
 mod api;
+mod check;
 mod cluster;
 mod config;
 mod daemon;
@@ -37,6 +38,9 @@ fn main() -> ExitCode {
     // Do not inherit the umask: sockets exist before their mode is set, and containers start with
     // this umask, as in runc.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == check::sandbox::SUBCOMMAND) {
+        return check::sandbox::main().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let arguments = Arguments::parse();
     if let Some(error) = hide_secret_args::hide_secrets() {
         let error = anyhow::Error::from(error).context(
@@ -79,6 +83,9 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.wait_for_data_dir {
         let config = arguments.resolve()?;
         return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
+    }
+    if arguments.check {
+        return check::run(&arguments.resolve()?);
     }
     let ends_containers = arguments.end_containers;
     let config = arguments.resolve()?;

@@ -130,7 +130,9 @@ impl Container {
     async fn start(self, command: HelperCommand) -> Result<HelperProcess, HelperError> {
         let (node, id) = (self.node.clone(), self.id.clone());
         let create = move || {
-            node.runtime.create(&id, request(&node, &id, command)?)?;
+            let secret_env = Some(write_env(&node, &id, &command.env)?);
+let request = request(command, hostname(&node), &node.files_dir(&id))?;
+node.runtime.create(&id, CreateRequest { secret_env, ..request })?;
             Ok::<_, HelperError>(())
         };
         shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
@@ -151,9 +153,9 @@ impl Drop for Container {
     }
 }
 
-/// Builds the create request, and creates the files that it refers to.
-fn request(node: &Node, id: &str, command: HelperCommand) -> Result<CreateRequest, HelperError> {
-    let HelperCommand { program, args, env, mounts, capabilities, has_network } = command;
+/// Builds the create request without the environment, and creates its root filesystem in `dir`.
+pub(crate) fn request(command: HelperCommand, hostname: String, dir: &Path) -> Result<CreateRequest, HelperError> {
+    let HelperCommand { program, args, env: _, mounts, capabilities, has_network } = command;
     let trusted = host_files::needed_by(&program, has_network)?;
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));
     let untrusted = mounts.iter().map(|(source, target, access)| {
@@ -167,7 +169,7 @@ fn request(node: &Node, id: &str, command: HelperCommand) -> Result<CreateReques
     let spec = spec::build(ContainerOptions {
         args: [program.display().to_string()].into_iter().chain(args).collect(),
         cwd: "/".into(),
-        hostname: hostname(node),
+        hostname,
         mounts,
         read_only: true,
         no_new_privileges: true,
@@ -180,9 +182,9 @@ fn request(node: &Node, id: &str, command: HelperCommand) -> Result<CreateReques
     let network = if has_network { Namespace::Host } else { Namespace::Private };
     Ok(CreateRequest {
         spec,
-        secret_env: Some(write_env(node, id, &env)?),
+        secret_env: None,
         held_socket: None,
-        rootfs: empty_rootfs(&node.files_dir(id))?,
+        rootfs: empty_rootfs(dir)?,
         log: LogConfig::default(),
         user: String::new(),
         additional_groups: Vec::new(),

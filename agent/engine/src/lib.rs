@@ -9,6 +9,7 @@
 
 mod backup;
 mod build;
+pub mod check;
 mod client_disconnect;
 mod container;
 mod directory_size;

@@ -332,7 +332,12 @@ impl StandaloneContainers {
             let saved =
                 if *is_deleted { Ok(()) } else { self.shared.store.save(&standalone.record()) };
             if let Err(error) = saved {
-                tracing::warn!(container.id = standalone.id, %error, "cannot save the container's state");
+                tracing::warn!(
+                    container.id = standalone.id,
+                    %error,
+                    fix = "check the disk of the data directory",
+                    "cannot save the container's state"
+                );
             }
         }
         standalone.changed.send_modify(|count| *count += 1);

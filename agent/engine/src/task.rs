@@ -23,6 +23,7 @@ mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
+use shoal_findings::HostCheck;
 use shoal_proto::lookup::{self, LookupError, TaskNames};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
@@ -172,9 +173,12 @@ impl Tasks {
             }
             Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };
-        if let Some(message) = &network_error {
-            tracing::error!("{message}");
-        }
+let fix = "correct the cause, and run \"systemctl restart shoal\"";
+let finding = network_error.as_ref().map(|problem| HostCheck::Network.error(problem, fix));
+shoal_findings::set("cluster-network", finding);
+if network_error.is_some() {
+    tracing::error!(error = network_error, "cannot apply the cluster's networks");
+}
         self.node.network_error.send_replace(network_error);
         if *self.node.peers.borrow() != *self.assigned.peers() {
             self.node.peers.send_replace(self.assigned.peers().clone());
@@ -228,7 +232,11 @@ impl Tasks {
 
     fn save(&self) {
         if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
-            tracing::warn!(%error, "cannot save the task assignments");
+            tracing::warn!(
+                %error,
+                fix = "check the disk of the data directory",
+                "cannot save the task assignments"
+            );
         }
     }
 

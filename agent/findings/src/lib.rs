@@ -6,12 +6,22 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 pub use shoal_proto::v1::{Finding, FindingSeverity, HostCheck};
 use tokio::sync::watch;
 
-static BY_SOURCE: LazyLock<watch::Sender<BTreeMap<String, Vec<Finding>>>> =
-    LazyLock::new(watch::Sender::default);
+/// How long the finding about a single event is kept.
+const EVENT_LIFETIME: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+struct Findings {
+    standing: BTreeMap<String, Vec<Finding>>,
+    /// The first event of each source, with the time of its latest event.
+    events: BTreeMap<&'static str, (Finding, Instant)>,
+}
+
+static BY_SOURCE: LazyLock<watch::Sender<Findings>> = LazyLock::new(watch::Sender::default);
 
 /// Replaces the findings of `source`, a name that is unique to the caller. `None` clears them.
 ///
@@ -21,7 +31,7 @@ pub fn set(source: &str, findings: impl IntoIterator<Item = Finding>) {
 }
 
 fn replace(source: &str, findings: Vec<Finding>) {
-    BY_SOURCE.send_if_modified(|all| {
+    BY_SOURCE.send_if_modified(|Findings { standing: all, .. }| {
         let before = all.get(source).map_or(&[][..], Vec::as_slice);
         if before == findings {
             return false;
@@ -37,18 +47,38 @@ fn replace(source: &str, findings: Vec<Finding>) {
     });
 }
 
+/// Keeps a finding about an event that the caller has logged, until `source` has been quiet for an
+/// hour.
+pub fn record_event(source: &'static str, finding: Finding) {
+    BY_SOURCE.send_if_modified(|all| {
+        let (is_new, now) = (!all.events.contains_key(source), Instant::now());
+        all.events.entry(source).or_insert((finding, now)).1 = now;
+        is_new
+    });
+}
+
+/// Removes the findings about events that are more than an hour old.
+pub fn expire_events(now: Instant) {
+    BY_SOURCE.send_if_modified(|all| {
+        let before = all.events.len();
+        all.events.retain(|_, (_, time)| now.duration_since(*time) < EVENT_LIFETIME);
+        all.events.len() != before
+    });
+}
+
 fn log(finding: &Finding) {
     let Finding { problem, fix, .. } = finding;
     match finding.severity() {
-        FindingSeverity::Error => tracing::error!("{problem}; {fix}"),
-        FindingSeverity::Warning => tracing::warn!("{problem}; {fix}"),
+        FindingSeverity::Error | FindingSeverity::Warning => tracing::warn!("{problem}; {fix}"),
         FindingSeverity::Note | FindingSeverity::Unspecified => tracing::info!("{problem}; {fix}"),
     }
 }
 
 /// Returns the findings of all sources, the most severe first.
 pub fn current() -> Vec<Finding> {
-    let mut all: Vec<Finding> = BY_SOURCE.borrow().values().flatten().cloned().collect();
+    let known = BY_SOURCE.borrow();
+    let events = known.events.values().map(|(finding, _)| finding);
+    let mut all: Vec<Finding> = known.standing.values().flatten().chain(events).cloned().collect();
     sort(&mut all);
     all
 }
@@ -73,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn source_replaces_only_its_own_findings() {
+    fn findings_last_until_their_source_clears_them_or_they_expire() {
         let note = HostCheck::Kernel.note("old", "upgrade");
         let error = HostCheck::Disk.error("full", "free space");
         set("a", [note.clone()]);
@@ -86,6 +116,11 @@ mod tests {
         assert!(!changes.has_changed().unwrap());
 
         set("b", None);
+        record_event("d", HostCheck::Agent.note("first", ""));
+        record_event("d", HostCheck::Agent.note("second", ""));
+        expire_events(Instant::now());
+        assert_eq!(current(), [note.clone(), HostCheck::Agent.note("first", "")]);
+        expire_events(Instant::now() + EVENT_LIFETIME);
         assert_eq!(current(), [note]);
     }
 }

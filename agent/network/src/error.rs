@@ -51,8 +51,8 @@ pub enum NetworkError {
         source: rtnetlink::Error,
     },
     /// The kernel rejected an eBPF program.
-    #[error("cannot load an eBPF network filter: {0}; the kernel needs CONFIG_BPF_SYSCALL")]
-    Ebpf(#[source] io::Error),
+    #[error("cannot load an eBPF network filter: {}; {}", .0, ebpf_hint(.0))]
+    Ebpf(io::Error),
     /// A traffic control filter cannot be attached to an interface.
     #[error(
         "cannot install a network filter: {0}; the kernel needs the modules sch_ingress and cls_bpf"
@@ -131,6 +131,17 @@ pub enum NetworkError {
     /// iptables rejected the ruleset.
     #[error("iptables refused the rules: {0}")]
     Iptables(String),
+}
+
+fn ebpf_hint(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(nix::libc::ENOSYS) => "the kernel needs CONFIG_BPF_SYSCALL",
+        Some(nix::libc::EPERM | nix::libc::EACCES) => {
+            "the agent needs CAP_SYS_ADMIN and CAP_NET_ADMIN on the host, and no seccomp filter or \
+             security module may deny bpf(2)"
+        }
+        _ => "the kernel may be too old",
+    }
 }
 
 fn address_suffix(address: Option<IpAddr>) -> String {

@@ -4,6 +4,7 @@
 
 pub(crate) mod bpf;
 pub(crate) mod conntrack;
+pub(crate) mod drivers;
 pub(crate) mod ebpf;
 pub(crate) mod link;
 pub(crate) mod namespace;

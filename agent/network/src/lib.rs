@@ -23,6 +23,7 @@ pub use engine::{
 };
 pub use error::NetworkError;
 pub use firewall::{FirewallKind, UnknownFirewall};
+pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
 pub use model::desired::{
     Attachment, Container, Desired, Endpoint, Exposure, Network, NetworkId, Overlay, Peer,

@@ -207,7 +207,8 @@ impl Proxy {
 
     fn update_dns(&mut self, desired: &Desired) {
         self.gateways.clear();
-        let before = std::mem::take(&mut self.dns_fallback_ports);
+        self.dns_fallback_ports.clear();
+let mut findings = Vec::new();
         for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr()))
         {
             let port = match self.sockets.listen_dns(gateway) {
@@ -216,10 +217,9 @@ impl Proxy {
                     Some(port)
                 }
                 Err(error) => {
-                    // This is retried periodically, so log only the first failure.
-                    if before.get(&gateway) != Some(&None) {
-                        tracing::error!(%gateway, %error, "cannot listen for DNS queries on the gateway address; will retry");
-                    }
+findings.push(shoal_findings::HostCheck::Network.error(
+format!("cannot listen for DNS queries on {gateway}: {error}"),
+"find the program that uses the address with \"ss -lnup\", and stop it"));
                     None
                 }
             };
@@ -227,6 +227,7 @@ impl Proxy {
                 self.dns_fallback_ports.insert(gateway, port);
             }
         }
+shoal_findings::set("dns-sockets", findings);
         self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
     }
 

@@ -51,7 +51,9 @@ pub fn protect_emulators() {
             // The file is read-only for now, so check again next time.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => continue,
             Err(error) => tracing::warn!(
-                rule = %path.display(), %error,
+                rule = %path.display(),
+                %error,
+                fix = "remove the rule, or register it from a read-only mount",
                 "cannot protect the interpreter of this binfmt_misc rule; root in a container \
                  can modify it"
             ),

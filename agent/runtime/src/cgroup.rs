@@ -5,6 +5,7 @@ mod device;
 mod limits;
 mod reservation;
 mod service;
+pub(crate) mod support;
 mod tree;
 mod usage;
 

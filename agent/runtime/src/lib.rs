@@ -37,6 +37,9 @@ mod sys;
 
 pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
+pub use cgroup::support::missing_controllers;
+pub use launch::mount_lock::userns_disabled;
+pub use security::apparmor::is_apparmor_unusable;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage, detach_from_service, service_cgroup};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{

@@ -81,13 +81,6 @@ impl Runtime {
         if apparmor::is_enabled() {
             thread::spawn(apparmor::is_default_loaded);
         }
-        if crate::launch::mount_lock::userns_disabled() {
-            tracing::warn!(
-                "cannot lock container mounts because user namespaces are disabled on this host \
-                 (user.max_user_namespaces); on older kernels, two containers that share a \
-                 volume can gain root on the host"
-            );
-        }
         let dir = &config.run_dir;
         DirBuilder::new()
             .recursive(true)

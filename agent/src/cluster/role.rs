@@ -311,6 +311,7 @@ async fn maintain_files(
     if forced && let Err(error) = dir.mark_forced() {
         tracing::warn!(
             error = format!("{error:#}"),
+            fix = "remove the flag before the next start",
             "cannot record that --force-new-cluster was applied; it would run again at the next \
              start with that flag"
         );

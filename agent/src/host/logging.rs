@@ -45,6 +45,7 @@ fn subscriber(
         .with_ansi(has_colors)
         .fmt_fields(debug_fn(write_field).delimited(" "))
         .finish()
+        .with(super::logged_problems::LoggedProblems)
         // A span's directive applies to all crates, and h2 logs every frame.
         .with(filter_fn(move |metadata| !(follows_stack && is_library_detail(metadata)))))
 }

@@ -6,6 +6,7 @@ mod symlink;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use shoal_findings::HostCheck;
 use shoal_engine::{DockerSockets, Node, short_id};
 use shoal_proto::spec::docker_socket::FILE_NAME;
 use shoal_proto::v1::{Author, UserRole};
@@ -56,7 +57,11 @@ impl DockerServer {
                     files.symlink = Some(symlink);
                     host_paths.push(path.clone());
                 }
-                Err(error) => tracing::error!("cannot use --docker-socket: {error:#}"),
+                Err(error) => {
+let problem = format!("cannot use --docker-socket: {error:#}");
+let fix = "free the path or remove the setting, and restart the agent";
+shoal_findings::set("docker-socket", [HostCheck::Agent.warning(problem, fix)]);
+}
             }
         }
         let (sender, created) = mpsc::unbounded_channel();

@@ -67,6 +67,7 @@ fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: 
     let resources = host.resources.unwrap_or_default();
     let labels: Vec<String> =
         host.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let warnings: Vec<String> = info.findings.iter().map(|one| one.summary()).collect();
     use ContainerStatus::{Created, Exited, Paused, Restarting, Running};
     object! {
         "ID": &info.node_id,
@@ -95,6 +96,7 @@ fn docker_info(info: &GetInfoResponse, containers: &[ContainerSummary], images: 
         "CgroupVersion": if info.cgroups == "v2" { "2" } else { "1" },
         "DockerRootDir": &info.data_dir,
         "Labels": labels,
+        "Warnings": warnings,
         "Swarm": object! {
             "NodeID": &info.node_id,
             "NodeAddr": shoal_docker::inspect_json::without_port(&info.advertise_address),
@@ -167,7 +169,10 @@ fn render(shown: &Value, info: &GetInfoResponse) -> String {
     ];
     // Most nodes have no generic resources.
     let lines = lines.iter().filter(|(_, value)| !value.is_empty());
-    let lines: String = lines.map(|(name, value)| format!("{name}: {value}\n")).collect();
+    let mut lines: String = lines.map(|(name, value)| format!("{name}: {value}\n")).collect();
+    for finding in &info.findings {
+        lines += &format!("{}: {}\n", finding.severity().name().to_uppercase(), finding.summary());
+    }
     let own = env!("CARGO_PKG_VERSION");
     format!("Client:\n Version: {own}\n\nServer:\n Containers: {}\n{lines}", of("Containers"))
 }

@@ -1,6 +1,7 @@
 //! Implements the `ctl node` subcommands.
 
 mod add;
+mod check;
 mod drain;
 mod impact;
 mod pretty;
@@ -33,6 +34,8 @@ use crate::ui::output;
 pub(crate) enum Command {
     /// Install Shoal on a host over SSH and join it to the cluster
     Add(add::Add),
+    /// Test the hosts of nodes, and print a fix for each problem
+    Check(check::Check),
     /// List nodes
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -185,6 +188,7 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
             args.show_nodes(client, node).await
         }
         Command::Add(args) => add::run(client, args).await,
+        Command::Check(args) => check::run(client, args).await,
         Command::Drain(args) => drain::run(client, args).await,
         Command::Update(update) => {
             let accept_impact = matches!(update.availability, Some(Availability::Drain))

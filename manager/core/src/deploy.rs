@@ -3,6 +3,7 @@
 
 mod conflicts;
 mod error;
+mod host_warnings;
 mod implicit_stack;
 mod isolation;
 mod label;

@@ -17,6 +17,7 @@ pub mod cron_schedule;
 pub mod deploy;
 pub mod dispatch;
 pub mod encryption;
+pub mod host_features;
 pub mod image;
 pub mod ingress;
 pub mod lookup;

@@ -219,6 +219,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
             shoal_core::recovery::drill_notes(store),
             shoal_core::node::shutdown::notes(store),
             shoal_core::orchestrator::single_node_notes(store),
+            shoal_core::host_features::status_notes(store),
         ]
         .concat(),
         notifiers: Some(count(store.notifiers().map(|notifier| notifier.outbox.error.is_empty()))),

@@ -83,7 +83,12 @@ pub(crate) async fn kill<F: Future<Output = ()>>(
             return;
         }
         if let Err(error) = killed {
-            tracing::warn!(container.id = id, %error, "cannot kill the container; retrying");
+            tracing::warn!(
+                container.id = id,
+                %error,
+                fix = "look for a hung mount or disk with dmesg",
+                "cannot kill the container; retrying"
+            );
         }
         release_killed(runtime).await;
     }

@@ -6,15 +6,16 @@ use shoal_proto::v1::stats_server::Stats;
 use tonic::{Request, Response};
 
 use super::{Reply, reply};
-use crate::node::{Node, network_paths};
+use crate::node::network_paths;
+use crate::standalone::StandaloneContainers;
 use crate::ops::usage::UsageMonitor;
 
 /// The `Stats` gRPC service.
 pub struct StatsApi {
     /// The source of usage samples.
     pub usage: UsageMonitor,
-    /// The node whose network paths are checked.
-    pub node: Node,
+    /// The containers of the node that is checked.
+    pub standalone: StandaloneContainers,
 }
 
 #[tonic::async_trait]
@@ -34,8 +35,15 @@ impl Stats for StatsApi {
         &self,
         request: Request<v1::CheckNetworkRequest>,
     ) -> Reply<v1::CheckNetworkResponse> {
-        let paths = network_paths::check(&self.node, &request.get_ref().node).await;
+        let paths = network_paths::check(self.standalone.node(), &request.get_ref().node).await;
         Ok(Response::new(v1::CheckNetworkResponse { paths, node_errors: Vec::new() }))
+    }
+
+    async fn check_nodes(&self, _: Request<v1::CheckNodesRequest>) -> Reply<v1::CheckNodesResponse> {
+        let findings = crate::check::node(&self.standalone).await;
+        let checked_at = Some(std::time::SystemTime::now().into());
+        let nodes = vec![v1::NodeCheck { findings, checked_at, ..Default::default() }];
+        Ok(Response::new(v1::CheckNodesResponse { nodes, node_errors: Vec::new() }))
     }
 
     async fn get_route_traffic(

@@ -173,7 +173,12 @@ impl Follower {
         let shipped = (end.read - self.cursor.read).saturating_sub(rejected);
         let dropped = end.missed - self.cursor.missed + rejected;
         if dropped > 0 {
-            tracing::warn!(container.id = %self.id, lines = dropped, "log lines were not shipped");
+            tracing::warn!(
+                container.id = %self.id,
+                lines = dropped,
+                fix = "check the collector, or raise the log option max-size",
+                "log lines were not shipped"
+            );
         }
         self.shipper.count(&self.source.driver, |counters| {
             counters.shipped += shipped;

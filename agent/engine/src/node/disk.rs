@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::sys::statvfs::statvfs;
 use shoal_image::ImageStore;
 use shoal_proto::ByteSize;
-use shoal_proto::v1::{NodeCondition, UnschedulableReason};
+use shoal_proto::v1::{Finding, HostCheck, NodeCondition, UnschedulableReason};
 
 use super::Node;
 
@@ -60,23 +60,34 @@ pub(crate) async fn watch(node: &Node, has_stuck_log: &(dyn Fn() -> bool + Sync)
 
 /// Warns the managers while the disk is nearly full.
 fn update_warning(node: &Node) {
-    let Ok(disk) = statvfs(&node.data_dir) else { return };
     let was_warning = !node.warnings.borrow().disk.is_empty();
     let limit = if was_warning { WARNING_RESET_PERCENT } else { WARNING_PERCENT };
+    let warning = usage_warning(&node.data_dir, limit);
+    if warning.is_some() != was_warning {
+        node.warnings.send_modify(|warnings| warnings.disk = warning.unwrap_or_default());
+    }
+}
+
+/// Returns a finding if the filesystem of `dir` is full or nearly full.
+pub(crate) fn check_space(dir: &Path) -> Option<Finding> {
+    let fix = "run \"ctl system df\" and \"ctl system prune\", or enlarge the disk";
+    let full = full_reason(dir, FULL_THRESHOLD).map(|full| HostCheck::Disk.error(full.message, fix));
+    full.or_else(|| Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)))
+}
+
+fn usage_warning(dir: &Path, limit: u64) -> Option<String> {
+    let disk = statvfs(dir).ok()?;
     let usage = [
         ("space", disk.blocks().saturating_sub(disk.blocks_free()), disk.blocks_available()),
         ("inodes", disk.files().saturating_sub(disk.files_free()), disk.files_available()),
     ];
-    let warning = usage.into_iter().find_map(|(what, used, available)| {
+    usage.into_iter().find_map(|(what, used, available)| {
         // As in df(1), the space that is reserved for root does not count.
         let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
-        let dir = node.data_dir.display();
+        let dir = dir.display();
         (percent >= limit)
             .then(|| format!("{dir} has used {WARNING_PERCENT}% or more of its {what}"))
-    });
-    if warning.is_some() != was_warning {
-        node.warnings.send_modify(|warnings| warnings.disk = warning.unwrap_or_default());
-    }
+    })
 }
 
 /// Evicts unused images before the disk fills up. Never returns.

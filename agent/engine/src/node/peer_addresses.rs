@@ -118,7 +118,13 @@ impl PeerAddresses {
                 Ok(None) => tracing::debug!(name, "node name has no non-loopback IPv4 address"),
                 Err(error) => {
                     let known = names.get(&name).copied().flatten();
-                    tracing::warn!(name, ?known, %error, "cannot resolve node name");
+                    tracing::warn!(
+                        name,
+                        ?known,
+                        %error,
+                        fix = "check the host's DNS and the addresses that nodes advertise",
+                        "cannot resolve node name"
+                    );
                 }
             }
         }

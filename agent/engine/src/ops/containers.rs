@@ -127,6 +127,13 @@ fn log_warnings(config: &v1::ContainerConfig) -> Vec<String> {
     log.options.keys().filter_map(warning).collect()
 }
 
+/// Returns a warning for each of the container's limits that this host cannot enforce.
+fn limit_warnings(config: &v1::ContainerConfig) -> Vec<String> {
+    let needed = config.spec.as_ref().map(v1::ContainerSpec::limit_features).unwrap_or_default();
+    let findings = shoal_findings::current().into_iter();
+    findings.filter(|one| needed.contains(&one.feature())).map(|one| one.summary()).collect()
+}
+
 fn with_warnings(mut response: ContainerResponse, warnings: Vec<String>) -> ContainerResponse {
     response.warnings.extend(warnings);
     response
@@ -155,6 +162,7 @@ impl ContainerOps {
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
         warnings.extend(log_warnings(&config));
+        warnings.extend(limit_warnings(&config));
         warnings.extend(self.standalone.lan_port_warning(&container).await);
         warnings.extend(mismatch);
         Ok(v1::CreateContainerResponse { id: container.id.clone(), warnings, name: config.name })
@@ -280,7 +288,8 @@ impl ContainerOps {
     ) -> Result<ContainerResponse, OpError> {
         let container = self.find_standalone(&request.container)?;
         self.standalone.update(&container, request).await?;
-        self.persist_and_reply(&container).await
+        let warnings = limit_warnings(&container.record().config.unwrap_or_default());
+        Ok(with_warnings(self.persist_and_reply(&container).await?, warnings))
     }
 
     pub(crate) async fn connect_network(

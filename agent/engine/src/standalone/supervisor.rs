@@ -125,7 +125,12 @@ impl StandaloneContainers {
                 let claimed =
                     self.node().network.claim_ports(&standalone.id, &holder, &ports).await;
                 if let Err(error) = claimed {
-                    tracing::warn!(container.id = standalone.id, %error, "cannot reopen the container's published ports");
+                    tracing::warn!(
+                        container.id = standalone.id,
+                        %error,
+                        fix = "free the ports and restart the container",
+                        "cannot reopen the container's published ports"
+                    );
                 }
             }
             if standalone.record().stopped_by_user {

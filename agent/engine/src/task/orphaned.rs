@@ -29,7 +29,12 @@ pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &BTree
         let (node, orphan) = (node.clone(), task.id.clone());
         let kept = shoal_spawn::blocking(move || node.volumes.preserve(&orphan, &successors)).await;
         if let Err(error) = kept.map_err(io::Error::from).flatten() {
-            tracing::warn!(task.id = task.id, %error, "cannot preserve the task's anonymous volumes");
+            tracing::warn!(
+                task.id = task.id,
+                %error,
+                fix = "check the disk of the data directory",
+                "cannot preserve the task's anonymous volumes"
+            );
         }
     }
 }

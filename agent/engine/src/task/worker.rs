@@ -316,7 +316,12 @@ impl Worker {
                 for port in self.status.host_ports(&self.task.ports) {
                     let port = std::slice::from_ref(port);
                     if let Err(error) = container::claim_ports(&self.node, &self.task, port).await {
-                        tracing::warn!(task.id = self.task.id, %error, "cannot reopen a published port of the task");
+                        tracing::warn!(
+                            task.id = self.task.id,
+                            %error,
+                            fix = "free the port and restart the service",
+                            "cannot reopen a published port of the task"
+                        );
                     }
                 }
                 // Rerun interrupted hooks, since their progress is unknown.

@@ -66,7 +66,12 @@ impl Mounts {
             let _guard = mutex.lock();
             let is_free = self.holders.get(&volume).is_empty();
             if is_free && let Err(error) = detach(&path(&volume)) {
-                tracing::warn!(volume, %error, "cannot unmount the volume");
+                tracing::warn!(
+                    volume,
+                    %error,
+                    fix = "check the volume's server",
+                    "cannot unmount the volume"
+                );
             }
         }
     }

@@ -130,7 +130,14 @@ impl Inner {
             let Some(removed) = removed else { continue };
             let idle = used.elapsed().unwrap_or_default().as_secs();
             let names = removed.untagged.join(", ");
-            tracing::warn!(id = %id, names, bytes = freed, idle, "image removed: the disk is nearly full");
+            tracing::warn!(
+                id = %id,
+                names,
+                bytes = freed,
+                idle,
+                fix = "free space in the data directory",
+                "image removed: the disk is nearly full"
+            );
             self.report_removed([Removal::new(id, &removed, REASON)]);
             all.freed += freed;
             all.removed.untagged.extend(removed.untagged);

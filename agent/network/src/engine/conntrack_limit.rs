@@ -53,6 +53,7 @@ pub(crate) async fn run(engine: Engine) {
                     %container,
                     count,
                     size,
+                    fix = "find the container that opens too many connections",
                     "conntrack table is nearly full; blocking new connections for this \
                      container, which is among its heaviest users, until usage drops; to allow \
                      more, raise net.netfilter.nf_conntrack_max"

@@ -110,7 +110,11 @@ fn v1_reserve(path: &Path, bytes: i64) -> Result<(), RuntimeError> {
     write(path, file, bytes)?;
     let actual = std::fs::read_to_string(path.join(file)).unwrap_or_default();
     if bytes > 0 && actual.trim().parse().is_ok_and(|actual: i64| actual > bytes) {
-        tracing::warn!(cgroup = %path.display(), "this kernel supports memory reservations only with cgroup v2");
+        tracing::warn!(
+            cgroup = %path.display(),
+            fix = "boot the host with cgroup v2",
+            "this kernel supports memory reservations only with cgroup v2"
+        );
     }
     Ok(())
 }
@@ -145,7 +149,11 @@ fn v1_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError>
 fn weight_file<'a>(path: &Path, files: &[&'a str]) -> Option<&'a str> {
     let found = files.iter().copied().find(|file| path.join(file).exists());
     if found.is_none() {
-        tracing::warn!(cgroup = %path.display(), "the kernel does not support block I/O weights");
+        tracing::warn!(
+            cgroup = %path.display(),
+            fix = "use the BFQ I/O scheduler, or remove the weight",
+            "the kernel does not support block I/O weights"
+        );
     }
     found
 }
@@ -180,10 +188,11 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
     }) {
         tracing::warn!(
             cgroup = %path.display(),
+            fix = "remove these settings from the container",
             "cgroup v2 supports neither per-cgroup swappiness nor disabling the OOM killer"
         );
     }
-    if let Some(block_io) = limits.block_io() {
+    if let Some(block_io) = limits.block_io() && has("io")? {
         v2_block_io(path, block_io)?;
     }
     let cpu = limits.cpu().as_ref();

@@ -78,7 +78,7 @@ pub(crate) fn handle_request(mut to: &UnixStream, init: BorrowedFd<'_>) -> io::R
 }
 
 /// Returns whether user namespaces are unsupported or disabled on this host.
-pub(crate) fn userns_disabled() -> bool {
+pub fn userns_disabled() -> bool {
     !Path::new("/proc/self/ns/user").exists()
         || std::fs::read("/proc/sys/user/max_user_namespaces").is_ok_and(|limit| limit == b"0\n")
 }

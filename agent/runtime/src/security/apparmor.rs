@@ -15,6 +15,14 @@ const PROFILE: &str = include_str!("apparmor/profile");
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
 
+static IS_LOADED: OnceLock<bool> = OnceLock::new();
+
+/// Returns whether the host has AppArmor, but the default profile cannot be loaded. Loads nothing.
+pub fn is_apparmor_unusable() -> bool {
+    let has_parser = || PARSERS.iter().any(|path| Path::new(path).exists());
+    is_enabled() && !IS_LOADED.get().copied().unwrap_or_else(has_parser)
+}
+
 /// Returns the name of the profile for a container, or an empty string if it is unconfined.
 pub(crate) fn profile(requested: AppArmor) -> String {
     match requested {
@@ -28,8 +36,7 @@ pub(crate) fn profile(requested: AppArmor) -> String {
 /// it is available. Loading takes tens of milliseconds, so [`crate::Runtime::open`] starts it
 /// early.
 pub(crate) fn is_default_loaded() -> bool {
-    static DONE: OnceLock<bool> = OnceLock::new();
-    *DONE.get_or_init(|| {
+    *IS_LOADED.get_or_init(|| {
         if !is_enabled() {
             return false;
         }

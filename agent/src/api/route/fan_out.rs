@@ -7,6 +7,7 @@ mod container_search;
 mod container_stats;
 mod listing;
 mod network_check;
+mod node_check;
 mod selection;
 mod usage;
 
@@ -86,6 +87,7 @@ impl FanOut {
             "GetUsageHistory" => unary(&call.usage_history(decode(&message)?).await?),
             "GetRouteTraffic" => unary(&call.route_traffic(decode(&message)?).await?),
             "CheckNetwork" => unary(&call.check_network(decode(&message)?).await?),
+            "CheckNodes" => unary(&call.check_nodes(decode(&message)?).await?),
             "ContainerStats" => call.container_stats(decode(&message)?).await?,
             _ => return Err(Status::unimplemented(format!("{method} has no merge function"))),
         }))

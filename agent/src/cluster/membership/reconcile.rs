@@ -61,7 +61,12 @@ impl MembershipReconciler<'_> {
                 }
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(error, ?reason, "cannot renew the node certificate; will retry");
+                    tracing::warn!(
+                        error,
+                        ?reason,
+                        fix = "restore contact with a manager before the certificate expires",
+                        "cannot renew the node certificate; will retry"
+                    );
                 }
                 Ok(()) => {}
             }

@@ -100,6 +100,7 @@ pub(super) async fn run(client: &mut Client, args: Add) -> anyhow::Result<ExitCo
     );
     output::line(format!("{name} is ready as a {} at {address}", spec.role()))?;
     warn_about_broken_paths(client, &id, name).await;
+    super::check::new_node(client, &id, name).await?;
     Ok(ExitCode::SUCCESS)
 }
 

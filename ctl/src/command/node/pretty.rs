@@ -27,6 +27,7 @@ pub(super) fn page(node: &Node) -> String {
             status.unschedulable_reason.as_ref().map(ToString::to_string).unwrap_or_default(),
         );
         page.field("Cannot encrypt", status.encryption_error().unwrap_or_default());
+        page.list("Findings", status.findings().iter().map(|one| one.summary()));
         page.field("Host addresses", status.host_addresses.join(", "));
         page.field("Availability", spec.availability());
         page.field("Address", &status.address);

@@ -3,6 +3,7 @@
 //! A changed summary costs a Raft write, so summaries contain no counters or times.
 
 mod backup;
+mod host;
 mod service;
 mod stack;
 mod volume;
@@ -13,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, IngressFailed,
+    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, HostError, HostWarning, IngressFailed,
     LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing,
     ServiceDown, ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
 };
@@ -39,7 +40,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | HostError | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
@@ -47,7 +48,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
 /// Returns how long a problem must last before it raises an alert.
 fn grace_period(store: &Store, condition: AlertCondition) -> Duration {
     Duration::from_secs(match condition {
-        ServiceUnschedulable | IngressFailed => 10,
+        ServiceUnschedulable | IngressFailed | HostError | HostWarning => 10,
         ManagerUnreachable | LogShippingFailed => 30,
         // Nodes report one burst of errors as recent for slightly more than a minute.
         RouteFailing => 75,
@@ -203,6 +204,8 @@ impl Scan<'_> {
                 DiskNearlyFull,
                 LogShippingFailed,
                 IngressFailed,
+HostError,
+HostWarning,
             ];
             unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
             if node.is_shutting_down() {
@@ -230,6 +233,7 @@ impl Scan<'_> {
         }
         let warnings = status.warnings.clone().unwrap_or_default();
         self.disk(node, &warnings.disk);
+        self.host(node);
         if !warnings.log_shipping.is_empty() {
             let text = format!("cannot ship logs: {}", warnings.log_shipping);
             let step = "Check the collector and the log options. Shipping resumes automatically.";

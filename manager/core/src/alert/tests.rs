@@ -142,6 +142,21 @@ fn node_problems_wait_for_their_grace_period_and_outlast_an_outage() {
 }
 
 #[test]
+fn findings_raise_alerts_unless_they_are_notes() {
+    let (mut fixture, check) = (Fixture::new(), shoal_proto::v1::HostCheck::Firewall);
+    let mut report = |findings| {
+        let mut node = node(1);
+        node.status.warnings = Some(NodeWarnings { findings, ..Default::default() });
+        fixture.cluster.put(node);
+        fixture.after(0);
+        fixture.after(10).join(" ")
+    };
+    assert_eq!(report(vec![check.warning("closed", "open it")]), "host_warning");
+    assert_eq!(report(vec![check.error("blocked", "allow it")]), "host_error");
+    assert_eq!(report(vec![check.note("optional", "install it")]), "");
+}
+
+#[test]
 fn isolated_node_raises_one_path_alert_unless_it_is_down() {
     let mut fixture = Fixture::new();
     for (number, targets) in [(1, vec![2]), (2, vec![1, 3]), (3, vec![2])] {

@@ -23,7 +23,7 @@ pub struct WriterOptions {
 }
 
 /// Checks the services that `changes` creates or updates, and adds the resulting changes to volume
-/// records. Returns warnings for the operator.
+/// records. Returns warnings for the operator, including those about features that nodes lack.
 ///
 /// # Errors
 ///
@@ -79,6 +79,7 @@ pub fn check_writers(
             check.shared.join(", ")
         ));
     }
+    check.warnings.extend(super::host_warnings::collect(store, changes));
     check.warnings.dedup();
     Ok(check.warnings)
 }

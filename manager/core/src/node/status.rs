@@ -8,7 +8,7 @@ use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::{
     Inventory, NodeDescription, NodeState, NodeWarnings, PortConflict, UnschedulableReason,
 };
-use shoal_proto::{NodeId, Timestamp};
+use shoal_proto::{Feature, NodeId, Timestamp};
 
 use super::{ObservedError, check_description};
 use crate::clock_random::Context;
@@ -121,6 +121,10 @@ pub fn with_inventory(
             .take(MAX_PROBED_PEERS)
             .map(|id| truncate(id, MAX_NAME_LEN))
             .collect(),
+        findings: match Feature::HostFindings.is_in(crate::upgrade::cluster_protocol(store)) {
+            true => crate::host_features::sanitize(&warnings.findings),
+            false => Vec::new(),
+        },
         overlay_port: warnings.overlay_port,
         failing_routes: crate::ingress::health::sanitize(&warnings.failing_routes),
     });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_proto::Feature;
 use shoal_proto::spec::log::Retention;
 use shoal_proto::spec::selinux;
-use shoal_proto::v1::{NodeAvailability, NodeCondition, NodeState};
+use shoal_proto::v1::{HostFeature, NodeAvailability, NodeCondition, NodeState};
 
 use super::node_usage::{Amounts, HostPort, NodeLoad};
 use super::task_group::{HandedOver, TaskGroup};
@@ -20,6 +20,7 @@ pub(super) enum Rejection {
     NotActive(&'static str),
     Unschedulable(NodeCondition),
     Encryption,
+    HostFeature(HostFeature),
     LogRetention,
     /// The agent is too old for the given purpose.
     Outdated(&'static str),
@@ -83,6 +84,7 @@ impl Rejection {
             Self::Outdated(purpose) => {
                 format!("{} an upgrade to {purpose}", verb("needs", "need"))
             }
+            Self::HostFeature(one) => format!("{} {}", verb("lacks", "lack"), one.description()),
             Self::Cpu => format!("{} cpu", verb("lacks", "lack")),
             Self::Memory => format!("{} memory", verb("lacks", "lack")),
             Self::Pids => format!("{} pids", verb("lacks", "lack")),
@@ -173,6 +175,7 @@ fn node(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
         .or_else(|| load.node.condition().map(Rejection::Unschedulable))
         .or_else(|| rules(kind, load))
         .or_else(|| encryption(kind, load))
+        .or_else(|| host_features(kind, load))
 }
 
 /// Applies the filters that depend on the node's other tasks.
@@ -213,6 +216,11 @@ fn available(load: &NodeLoad) -> Option<Rejection> {
         NodeAvailability::Pause => Some(Rejection::NotActive("paused")),
         NodeAvailability::Drain => Some(Rejection::NotActive("drained")),
     }
+}
+
+fn host_features(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {
+    let mut required = kind.host_features.iter().copied();
+    required.find(|one| crate::host_features::lacks(&load.node, *one)).map(Rejection::HostFeature)
 }
 
 fn encryption(kind: &TaskGroup, load: &NodeLoad) -> Option<Rejection> {

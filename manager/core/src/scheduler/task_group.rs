@@ -45,6 +45,7 @@ pub(super) struct TaskGroup {
     ports: Vec<PortSpec>,
     pub(super) rules: PlacementRules,
     pub(super) needs_encryption: bool,
+    pub(super) host_features: std::collections::BTreeSet<shoal_proto::v1::HostFeature>,
     pub(super) max_per_node: Option<u64>,
     /// Where the current task finds its data.
     pub(super) volumes: Vec<Requirement>,
@@ -121,6 +122,7 @@ impl TaskGroup {
             spec: Arc::clone(&task.spec),
             ports: task.ports.clone(),
             rules: PlacementRules::for_task(store, task),
+            host_features: crate::host_features::required(store, &task.spec, &Default::default()),
             needs_encryption: crate::encryption::is_needed_by(store, &task.spec),
             max_per_node: match placement.max_replicas_per_node {
                 0 => None,

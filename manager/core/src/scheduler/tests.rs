@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::TaskId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    NodeAvailability, NodeRole, NodeState, Placement, Platform, PortProtocol, PortSpec, Resources,
+    HostCheck, HostFeature, NodeAvailability, NodeRole, NodeState, Placement, Platform, PortProtocol, PortSpec, Resources,
     TaskState,
 };
 
@@ -59,7 +59,7 @@ type Obstacle = fn(&mut Node, &mut Task);
 
 #[test]
 fn each_filter_reports_its_reason() {
-    let cases: [(&str, Obstacle); 10] = [
+    let cases: [(&str, Obstacle); 11] = [
         ("1 is down", |node, _| node.status.set_state(NodeState::Down)),
         ("1 is down", |node, _| node.status.set_state(NodeState::Unknown)),
         ("1 is paused", |node, _| node.spec.set_availability(NodeAvailability::Pause)),
@@ -68,6 +68,12 @@ fn each_filter_reports_its_reason() {
             node.status.unschedulable_reason = Some(
                 shoal_proto::v1::NodeCondition::DiskFull.with_message("1KiB of 1GiB are free"),
             );
+        }),
+        ("1 lacks user namespaces", |node, task| {
+            let finding = HostCheck::Security.note("", "").lacking(HostFeature::UserNamespaces);
+            node.status.warnings.get_or_insert_default().findings.push(finding);
+            let container = Arc::make_mut(&mut task.spec).container.get_or_insert_default();
+            container.userns_mode = "remapped".to_owned();
         }),
         ("1 lacks cpu", |_, task| reserve(task, 4_000_000_001, 0)),
         ("1 lacks memory", |_, task| reserve(task, 4_000_000_000, 4 * GIB + 1)),

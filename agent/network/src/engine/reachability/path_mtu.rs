@@ -156,6 +156,7 @@ async fn check_offload(paths: &OverlayPaths, mut nodes: BTreeMap<Ipv4Addr, Peer>
             let nodes: Vec<&Ipv4Addr> = nodes.keys().collect();
             tracing::warn!(
                 ?nodes,
+                fix = "check the firewalls and network cards between the nodes",
                 "TCP connections to these nodes fail over the overlay network, although ping works"
             );
         }

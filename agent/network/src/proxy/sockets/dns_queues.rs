@@ -63,8 +63,13 @@ pub(super) fn open(listen_addr: ListenAddr) -> io::Result<Vec<Socket>> {
             Ok(()) => set_socket_reuseport(guard, false)?,
             // An unconnected guard would receive all queries.
             Err(error) => {
-                tracing::warn!(%listen_addr, %error, "cannot protect the DNS sockets; containers on the host network could \
-                     intercept queries");
+                tracing::warn!(
+                    %listen_addr,
+                    %error,
+                    fix = "run only trusted containers on the host network",
+                    "cannot protect the DNS sockets; containers on the host network could \
+                     intercept queries"
+                );
             }
         }
     }

@@ -64,7 +64,13 @@ impl Replica {
             if retry == CHECK_INTERVAL {
                 let node = self.worker.as_ref().map_or(registry.shared.node.id, |(id, _)| *id);
                 let image = &self.image.reference;
-                tracing::warn!(image, node.id = %node, %error, "cannot replicate image; retrying");
+                tracing::warn!(
+                    image,
+                    node.id = %node,
+                    %error,
+                    fix = "check that a node or the registry still has the image",
+                    "cannot replicate image; retrying"
+                );
             }
             tokio::time::sleep(retry).await;
             retry = BACKOFF_INTERVAL.min(retry * 2);

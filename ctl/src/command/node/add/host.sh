@@ -77,6 +77,16 @@ install_firewall() {
     quietly install_firewall_tool
 }
 
+test_host() {
+    local output
+    # Release 0.1 has no such option.
+    agent --help | grep -q -- --check || return 0
+    step "testing the host"
+    output=$(agent --check 2>&1 </dev/null) && return
+    echo "$output" >&2
+    fail "the host has failed its check and has not joined; apply the fixes above, and repeat this command"
+}
+
 start_agent() {
     quietly systemctl enable shoal
     timeout 90 systemctl start shoal 2>/dev/null && return
@@ -110,6 +120,7 @@ else
     else
         install_shoal
     fi
+    test_host
     step "joining the cluster"
     quietly systemctl stop shoal
     [ -e $config ] || install -D -m 600 /dev/null $config

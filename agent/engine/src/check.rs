@@ -1,0 +1,92 @@
+//! Checks the host (docs/internals/decisions/0100).
+//!
+//! The survey is cheap, and runs in the background. The other checks start processes and
+//! containers, and run only on request.
+
+mod connection;
+mod survey;
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use shoal_proto::v1::{Finding, HostCheck};
+
+use crate::node::{Node, disk};
+use crate::standalone::StandaloneContainers;
+pub use connection::{start_failure, without_node as connection_without_node};
+pub use survey::obstacle;
+
+const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
+/// How long `timedatectl` may take.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for a session, which is briefly missing after a leader change.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Starts to survey the host and to copy the findings to the node's warnings.
+pub fn spawn_monitor(node: Node) {
+    shoal_spawn::task(async {
+        loop {
+            refresh().await;
+            tokio::time::sleep(SURVEY_INTERVAL).await;
+        }
+    });
+    shoal_spawn::task(shoal_findings::follow(move |findings| {
+        node.warnings.send_modify(|warnings| warnings.findings = findings);
+    }));
+}
+
+async fn refresh() {
+    shoal_findings::set("survey", survey::run().await);
+    shoal_findings::expire_events(Instant::now());
+}
+
+/// Runs the checks that need no containers and no network engine. `dir` is on the filesystem of the
+/// data directory.
+pub fn host(dir: &Path) -> BoxFuture<'_, Vec<Finding>> {
+    Box::pin(async move {
+        let ((), clock) = tokio::join!(refresh(), clock());
+        shoal_findings::current().into_iter().chain(clock).chain(disk::check_space(dir)).collect()
+    })
+}
+
+/// Runs all checks on a running node.
+pub(crate) async fn node(standalone: &StandaloneContainers) -> Vec<Finding> {
+    let node = standalone.node();
+    let mut findings = connection::on_node(standalone).await;
+    findings.extend(host(&node.data_dir).await);
+    if node.leader_client.leader(SESSION_TIMEOUT).await.is_none() {
+        findings.push(HostCheck::Agent.error(
+            "the node has no session with a manager",
+            "run \"ctl status\" on a manager, and read the cause with \"journalctl -u shoal\"",
+        ));
+    }
+    // These problems have alerts of their own.
+    let warnings = node.warnings.borrow().clone();
+    if !warnings.ingress.is_empty() {
+        findings.push(HostCheck::Network.error(
+            format!("cannot serve HTTP routes: {}", warnings.ingress),
+            "free the ports, or change them with \"ctl ingress update\"",
+        ));
+    }
+    if !warnings.unreachable_node_ids.is_empty() {
+        let problem = "containers cannot reach some of the other nodes";
+        findings.push(HostCheck::Network.warning(problem, "run \"ctl network check\""));
+    }
+    shoal_findings::sort(&mut findings);
+    findings
+}
+
+/// Reports a clock that no NTP client keeps synchronized. That is unknown without systemd.
+async fn clock() -> Option<Finding> {
+    let mut command = tokio::process::Command::new("timedatectl");
+    command.args(["show", "--property=NTPSynchronized"]).stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(CLOCK_TIMEOUT, command.output()).await.ok()?.ok()?;
+    output.stdout.starts_with(b"NTPSynchronized=no").then(|| {
+        HostCheck::Clock.note(
+            "the clock is not synchronized; certificates and schedules depend on it",
+            "install chrony or systemd-timesyncd, and run \"timedatectl set-ntp true\"",
+        )
+    })
+}

@@ -1,0 +1,120 @@
+//! Finds the kernel features, cgroup controllers and programs that the host lacks.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use shoal_proto::v1::HostCheck::{Cgroups, Kernel, Programs, Security};
+use shoal_proto::v1::{Finding, HostFeature, WireguardKind};
+
+use crate::helper::find_program;
+
+/// The inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
+const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
+
+/// Returns why the agent cannot run on this host at all.
+pub fn obstacle() -> Option<Finding> {
+    if !nix::unistd::geteuid().is_root() {
+        let problem = "the agent must run as root to create namespaces, mounts and firewall rules";
+        return Some(Kernel.error(problem, "try sudo"));
+    }
+    let namespace = std::fs::metadata("/proc/self/ns/user");
+    namespace.is_ok_and(|namespace| namespace.ino() != HOST_USER_NAMESPACE).then(|| {
+        Kernel.error(
+            "the agent runs in a user namespace, as in an unprivileged LXC or Incus container, \
+             where the kernel lets it neither load eBPF programs nor create device nodes",
+            "use a virtual machine or a privileged container; see \"System containers\" in the \
+             documentation",
+        )
+    })
+}
+
+pub(super) async fn run() -> Vec<Finding> {
+    let kinds = ["veth", "bridge", "vxlan", "macvlan", "ipvlan"];
+    let drivers = shoal_network::missing_drivers(&kinds).await;
+    let others = shoal_spawn::blocking(|| [kernel(), cgroups(), programs()].concat()).await;
+    drivers.into_iter().map(driver).chain(others.unwrap_or_default()).collect()
+}
+
+fn driver(name: &str) -> Finding {
+    let problem = |users: &str| format!("the kernel has no {name} driver, which {users} need");
+    let fix = format!(
+        "install the kernel's extra modules, or reboot after a kernel upgrade; then run \
+         \"modprobe {name}\""
+    );
+    let (feature, users) = match name {
+        "vxlan" => (HostFeature::Vxlan, "clusters of several nodes"),
+        "macvlan" => (HostFeature::Macvlan, "macvlan networks"),
+        "ipvlan" => (HostFeature::Ipvlan, "ipvlan networks"),
+        _ => return Kernel.error(problem("all networks"), fix),
+    };
+    Kernel.note(problem(users), fix).lacking(feature)
+}
+
+fn kernel() -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if !Path::new("/proc/sys/net/ipv6").exists() {
+        let fix = "remove ipv6.disable=1 from the kernel command line, and reboot";
+        findings.push(Kernel.note("the kernel has no IPv6", fix).lacking(HostFeature::Ipv6));
+    }
+    if shoal_network::wireguard_kind() == WireguardKind::None {
+        let problem = "WireGuard is missing, which encryption between nodes needs";
+        let fix = "install the kernel module wireguard or the package wireguard-go";
+        findings.push(Kernel.note(problem, fix).lacking(HostFeature::Wireguard));
+    }
+    if shoal_runtime::userns_disabled() {
+        let problem = "user namespaces are disabled, so user IDs cannot be remapped and mounts cannot \
+                       be locked; on older kernels, two containers that share a volume can gain root";
+        let fix = "set user.max_user_namespaces=65536 in /etc/sysctl.d, and run \"sysctl --system\"";
+        findings.push(Security.note(problem, fix).lacking(HostFeature::UserNamespaces));
+    }
+    if shoal_runtime::is_apparmor_unusable() {
+        findings.push(Security.note(
+            "the default AppArmor profile cannot be loaded, so it does not confine containers",
+            "install the package apparmor, and restart the agent",
+        ));
+    }
+    findings
+}
+
+fn cgroups() -> Vec<Finding> {
+    match shoal_runtime::missing_controllers() {
+        Ok(missing) => missing.into_iter().map(controller).collect(),
+        Err(error) => vec![Cgroups.error(error.to_string(), "boot the host with cgroup v2")],
+    }
+}
+
+fn controller(name: &str) -> Finding {
+    let (feature, effect) = match name {
+        "memory" => (HostFeature::MemoryLimits, "memory limits are ignored, and usage shows as 0B"),
+        "swap" => (HostFeature::SwapLimits, "swap limits are ignored"),
+        "cpu" => (HostFeature::CpuLimits, "CPU limits are ignored"),
+        "cpuset" => (HostFeature::Cpusets, "cpusets are ignored"),
+        "pids" => (HostFeature::PidsLimits, "PID limits are ignored"),
+        "io" => (HostFeature::IoLimits, "I/O limits are ignored"),
+        _ => (HostFeature::Pause, "containers cannot be paused, also not for backups"),
+    };
+    let fix = match name {
+        "memory" => "remove cgroup_disable=memory from the kernel command line (Raspberry Pi OS: add \
+                     cgroup_enable=memory to /boot/firmware/cmdline.txt) and reboot, or delegate the \
+                     controller to this system container".to_owned(),
+        "swap" => "add swapaccount=1 to the kernel command line, and reboot".to_owned(),
+        _ => format!(
+            "boot without cgroup_disable={name}, or delegate the controller to this system container"
+        ),
+    };
+    Cgroups.note(format!("the {name} controller is missing, so {effect}"), fix).lacking(feature)
+}
+
+fn programs() -> Vec<Finding> {
+    let all = [
+        ("restic", HostFeature::Restic, "backups and restores"),
+        ("git", HostFeature::Git, "builds and deploys from Git"),
+    ];
+    let missing = all.into_iter().filter(|(name, ..)| find_program(name).is_none());
+    let finding = |(name, feature, users): (&str, HostFeature, &str)| {
+        let problem = format!("{name} is not installed, which {users} need");
+        let fix = format!("run \"apt install {name}\" or \"dnf install {name}\"");
+        Programs.note(problem, fix).lacking(feature)
+    };
+    missing.map(finding).collect()
+}
