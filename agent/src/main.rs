@@ -50,8 +50,7 @@ fn main() -> ExitCode {
         print_error(&error);
         return ExitCode::FAILURE;
     }
-    let kept = shoal_runtime::set_inherited_fds_cloexec().map_err(anyhow::Error::from);
-    match kept.and_then(|()| run(arguments)) {
+    match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             print_error(&error);
@@ -84,6 +83,8 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         let config = arguments.resolve()?;
         return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
     }
+    shoal_runtime::check_kernel()?;
+    shoal_runtime::set_inherited_fds_cloexec()?;
     if arguments.check {
         return check::run(&arguments.resolve()?);
     }

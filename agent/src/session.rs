@@ -229,6 +229,7 @@ async fn run_session(
     // The last acknowledged heartbeat, and whether this session's first assignments have been
     // applied.
     let (mut acked, mut is_synced) = (None, false);
+    let mut protocol = None;
     loop {
         tokio::select! {
             _ = heartbeat.tick() => {
@@ -285,6 +286,10 @@ async fn run_session(
                         return Ok(SessionEnd::Redirected);
                     }
                     Some(Message::Membership(membership)) => {
+                        // Managers store more of the inventory once the cluster is upgraded.
+                        if protocol.replace(membership.cluster_protocol) != Some(membership.cluster_protocol) {
+                            conflicts.mark_changed();
+                        }
                         update_membership(managers, dir, node, Some(membership));
                     }
                     Some(Message::HeartbeatAck(ack)) => {

@@ -11,7 +11,7 @@ use crate::helper::find_program;
 /// The inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
 const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
 
-/// Returns why the agent cannot run on this host at all.
+/// Returns which privilege the agent lacks to run at all.
 pub fn obstacle() -> Option<Finding> {
     if !nix::unistd::geteuid().is_root() {
         let problem = "the agent must run as root to create namespaces, mounts and firewall rules";

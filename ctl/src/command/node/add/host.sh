@@ -82,7 +82,10 @@ test_host() {
     # Release 0.1 has no such option.
     agent --help | grep -q -- --check || return 0
     step "testing the host"
-    output=$(agent --check 2>&1 </dev/null) && return
+    if output=$(agent --check 2>&1 </dev/null); then
+        grep -A1 --no-group-separator '^[a-z]* *warning: ' <<<"$output" >&2 || true
+        return
+    fi
     echo "$output" >&2
     fail "the host has failed its check and has not joined; apply the fixes above, and repeat this command"
 }
