@@ -131,8 +131,8 @@ impl Container {
         let (node, id) = (self.node.clone(), self.id.clone());
         let create = move || {
             let secret_env = Some(write_env(&node, &id, &command.env)?);
-let request = request(command, hostname(&node), &node.files_dir(&id))?;
-node.runtime.create(&id, CreateRequest { secret_env, ..request })?;
+            let request = request(command, hostname(&node), &node.files_dir(&id))?;
+            node.runtime.create(&id, CreateRequest { secret_env, ..request })?;
             Ok::<_, HelperError>(())
         };
         shoal_spawn::blocking(create).await.map_err(io::Error::other)??;
@@ -154,7 +154,11 @@ impl Drop for Container {
 }
 
 /// Builds the create request without the environment, and creates its root filesystem in `dir`.
-pub(crate) fn request(command: HelperCommand, hostname: String, dir: &Path) -> Result<CreateRequest, HelperError> {
+pub(crate) fn request(
+    command: HelperCommand,
+    hostname: String,
+    dir: &Path,
+) -> Result<CreateRequest, HelperError> {
     let HelperCommand { program, args, env: _, mounts, capabilities, has_network } = command;
     let trusted = host_files::needed_by(&program, has_network)?;
     let trusted = trusted.iter().map(|path| spec::mount("bind", path, path, &["bind", "ro"]));

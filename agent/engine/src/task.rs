@@ -173,12 +173,12 @@ impl Tasks {
             }
             Err(error) => Some(format!("cannot configure the node's network: {error}")),
         };
-let fix = "correct the cause, and run \"systemctl restart shoal\"";
-let finding = network_error.as_ref().map(|problem| HostCheck::Network.error(problem, fix));
-shoal_findings::set("cluster-network", finding);
-if network_error.is_some() {
-    tracing::error!(error = network_error, "cannot apply the cluster's networks");
-}
+        let fix = "correct the cause, and run \"systemctl restart shoal\"";
+        let finding = network_error.as_ref().map(|problem| HostCheck::Network.error(problem, fix));
+        shoal_findings::set("cluster-network", finding);
+        if network_error.is_some() {
+            tracing::error!(error = network_error, "cannot apply the cluster's networks");
+        }
         self.node.network_error.send_replace(network_error);
         if *self.node.peers.borrow() != *self.assigned.peers() {
             self.node.peers.send_replace(self.assigned.peers().clone());

@@ -339,10 +339,13 @@ impl Engine {
         }));
         let valid = desired.without_nodes(&invalid_peers);
         if applied.invalid_peers != invalid_peers {
-let finding = |peer| shoal_findings::HostCheck::Network.warning(
-format!("ignoring the node at {peer}, which cannot be another host's address"),
-"set advertise in that node's agent.toml to an address of its own");
-shoal_findings::set("peer-addresses", invalid_peers.iter().map(finding));
+            let finding = |peer| {
+                shoal_findings::HostCheck::Network.warning(
+                    format!("ignoring the node at {peer}, which cannot be another host's address"),
+                    "set advertise in that node's agent.toml to an address of its own",
+                )
+            };
+            shoal_findings::set("peer-addresses", invalid_peers.iter().map(finding));
             applied.invalid_peers = invalid_peers;
         }
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();

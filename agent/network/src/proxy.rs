@@ -208,7 +208,7 @@ impl Proxy {
     fn update_dns(&mut self, desired: &Desired) {
         self.gateways.clear();
         self.dns_fallback_ports.clear();
-let mut findings = Vec::new();
+        let mut findings = Vec::new();
         for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr()))
         {
             let port = match self.sockets.listen_dns(gateway) {
@@ -217,9 +217,10 @@ let mut findings = Vec::new();
                     Some(port)
                 }
                 Err(error) => {
-findings.push(shoal_findings::HostCheck::Network.error(
-format!("cannot listen for DNS queries on {gateway}: {error}"),
-"find the program that uses the address with \"ss -lnup\", and stop it"));
+                    findings.push(shoal_findings::HostCheck::Network.error(
+                        format!("cannot listen for DNS queries on {gateway}: {error}"),
+                        "find the program that uses the address with \"ss -lnup\", and stop it",
+                    ));
                     None
                 }
             };
@@ -227,7 +228,7 @@ format!("cannot listen for DNS queries on {gateway}: {error}"),
                 self.dns_fallback_ports.insert(gateway, port);
             }
         }
-shoal_findings::set("dns-sockets", findings);
+        shoal_findings::set("dns-sockets", findings);
         self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
     }
 

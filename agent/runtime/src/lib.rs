@@ -38,8 +38,6 @@ mod sys;
 pub use archive::{Archive, ArchiveError, ArchiveProcess, MountSources, PathStat, StoppedFiles};
 pub use binfmt::protect_emulators;
 pub use cgroup::support::missing_controllers;
-pub use launch::mount_lock::userns_disabled;
-pub use security::apparmor::is_apparmor_unusable;
 pub use cgroup::{CgroupMode, DeviceUsage, Usage, detach_from_service, service_cgroup};
 pub use console::{ConsoleEvent, ConsoleInput, ConsoleReader, ConsoleWriter};
 pub use container_types::{
@@ -52,6 +50,7 @@ pub use exit::ExitStatus;
 pub use init_config::{ExecMode, ExecRequest, ExecResult, IdRange, Rootfs};
 pub use kernel::{KernelError, check_kernel};
 pub use launch::held_socket::HeldSocket;
+pub use launch::mount_lock::userns_disabled;
 pub use lease::uptime;
 pub use log::cursor::{CursorReader, LogCursor};
 pub use log::is_log_read;
@@ -60,6 +59,7 @@ pub use rootfs::diff::{MOUNT_POINTS, diff, mount_points};
 pub use rootfs::volume_populate::{PopulateMode, VolumeFiles};
 pub use runtime::timed_pause::TimedPause;
 pub use runtime::{Runtime, RuntimeConfig};
+pub use security::apparmor::is_apparmor_unusable;
 pub use sys::{
     configure_heap, load_classifier, refuse_descriptors, trim_heap, unacknowledged_bytes,
 };

@@ -64,7 +64,9 @@ fn isolate() -> nix::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     let mut hidden = HIDDEN_DIRS.into_iter().filter(|dir| Path::new(dir).exists());
-    hidden.try_for_each(|dir| mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some("mode=755")))
+    hidden.try_for_each(|dir| {
+        mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))
+    })
 }
 
 async fn run_containers(
@@ -72,7 +74,8 @@ async fn run_containers(
     dir: &Path,
     firewall: Option<FirewallKind>,
 ) -> anyhow::Result<Vec<Finding>> {
-    let runtime = Runtime::open(RuntimeConfig { run_dir: "/run/containers".into(), cgroup_parent })?;
+    let runtime =
+        Runtime::open(RuntimeConfig { run_dir: "/run/containers".into(), cgroup_parent })?;
     let engine = Engine::open(EngineConfig {
         instance: "check".to_owned(),
         state_dir: "/run/network".into(),

@@ -55,11 +55,14 @@ mod tests {
 
     #[test]
     fn errors_and_warnings_with_a_fix_become_findings_without_their_fields() {
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(LoggedProblems), || {
-            tracing::error!(error = "hunter2", "a severe event");
-            tracing::warn!(fix = "repair it", "a notable event");
-            tracing::warn!("a minor event");
-        });
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(LoggedProblems),
+            || {
+                tracing::error!(error = "hunter2", "a severe event");
+                tracing::warn!(fix = "repair it", "a notable event");
+                tracing::warn!("a minor event");
+            },
+        );
         let all = format!("{:?}", shoal_findings::current());
         assert!(all.contains("a severe event") && all.contains("repair it"), "{all}");
         assert!(!all.contains("hunter2") && !all.contains("a minor event"), "{all}");

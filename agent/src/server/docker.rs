@@ -6,8 +6,8 @@ mod symlink;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use shoal_findings::HostCheck;
 use shoal_engine::{DockerSockets, Node, short_id};
+use shoal_findings::HostCheck;
 use shoal_proto::spec::docker_socket::FILE_NAME;
 use shoal_proto::v1::{Author, UserRole};
 use shoal_rpc::auth::{LOCAL_ADDRESS, Principal, User};
@@ -58,10 +58,10 @@ impl DockerServer {
                     host_paths.push(path.clone());
                 }
                 Err(error) => {
-let problem = format!("cannot use --docker-socket: {error:#}");
-let fix = "free the path or remove the setting, and restart the agent";
-shoal_findings::set("docker-socket", [HostCheck::Agent.warning(problem, fix)]);
-}
+                    let problem = format!("cannot use --docker-socket: {error:#}");
+                    let fix = "free the path or remove the setting, and restart the agent";
+                    shoal_findings::set("docker-socket", [HostCheck::Agent.warning(problem, fix)]);
+                }
             }
         }
         let (sender, created) = mpsc::unbounded_channel();

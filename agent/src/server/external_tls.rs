@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use shoal_findings::HostCheck;
 use anyhow::Context as _;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use shoal_findings::HostCheck;
 use shoal_manager::ca::ClusterCa;
 use shoal_proto::v1::{ClusterState, RootCa};
 use shoal_rpc::client::pin_protocol;
@@ -144,12 +144,12 @@ impl TlsSource for ExternalTls {
         }
         let inputs = self.inputs(state);
         if self.cached.as_ref().is_none_or(|(known, _)| *known != inputs) {
-let address = self.port.listen;
-let finding = self.reload(state).err().map(|error| {
-let problem = format!("cannot load a TLS certificate for {address}: {error:#}");
-HostCheck::Agent.warning(problem, "correct the certificate and key files")
-});
-shoal_findings::set(&format!("tls {address}"), finding);
+            let address = self.port.listen;
+            let finding = self.reload(state).err().map(|error| {
+                let problem = format!("cannot load a TLS certificate for {address}: {error:#}");
+                HostCheck::Agent.warning(problem, "correct the certificate and key files")
+            });
+            shoal_findings::set(&format!("tls {address}"), finding);
             self.cached = Some((inputs, self.acceptor()));
         }
         self.cached.as_ref().map(|(_, acceptor)| acceptor.clone())

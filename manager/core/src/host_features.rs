@@ -77,7 +77,9 @@ pub fn status_notes(store: &Store) -> Vec<String> {
     let mut groups: BTreeMap<String, Vec<&Node>> = BTreeMap::new();
     for node in store.nodes().filter(|node| node.is_connected()) {
         let (mut missing, mut texts) = (Vec::new(), BTreeSet::new());
-        for note in node.status.findings().iter().filter(|one| one.severity() == FindingSeverity::Note) {
+        for note in
+            node.status.findings().iter().filter(|one| one.severity() == FindingSeverity::Note)
+        {
             match note.feature() {
                 HostFeature::Unspecified => texts.extend([note.problem.clone()]),
                 feature => missing.push(feature.description()),
@@ -86,7 +88,8 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         texts.extend((!missing.is_empty()).then(|| format!("missing {}", missing.join(", "))));
         texts.into_iter().for_each(|text| groups.entry(text).or_default().push(node));
     }
-    let shown = groups.iter().take(MAX_NOTES).map(|(text, nodes)| format!("{}: {text}", name_nodes(nodes)));
+    let shown =
+        groups.iter().take(MAX_NOTES).map(|(text, nodes)| format!("{}: {text}", name_nodes(nodes)));
     let rest = (groups.len() > MAX_NOTES).then(|| "there are more notes about hosts".to_owned());
     shown.chain(rest).map(|text| format!("{text}; see \"ctl node check\"")).collect()
 }

@@ -49,7 +49,9 @@ impl Shared {
             advertise_address: self.address.borrow().clone(),
             cgroups: info.cgroups.clone(),
             firewall: info.firewall.clone(),
-            findings: store.node(self.node).map_or_else(Vec::new, |own| own.status.findings().to_vec()),
+            findings: store
+                .node(self.node)
+                .map_or_else(Vec::new, |own| own.status.findings().to_vec()),
             boot_id: info.boot_id.clone(),
         }
     }

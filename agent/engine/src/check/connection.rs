@@ -56,7 +56,8 @@ pub(super) async fn on_node(standalone: &StandaloneContainers) -> Vec<Finding> {
     let task = shoal_spawn::task(async move {
         let node = standalone.node();
         // With task IDs, leftovers are cleaned up like a task's after a crash.
-        let ids = [random_bits()?, random_bits()?].map(|bits| TaskId::from_random(bits).to_string());
+        let ids =
+            [random_bits()?, random_bits()?].map(|bits| TaskId::from_random(bits).to_string());
         let tested = async {
             let probes = [lease(&standalone, &ids[0]).await?, lease(&standalone, &ids[1]).await?];
             node.network.recheck_firewall().await;
@@ -87,7 +88,8 @@ pub fn without_node<'a>(
     dir: &'a Path,
 ) -> BoxFuture<'a, anyhow::Result<Vec<Finding>>> {
     Box::pin(async move {
-        let network = NodeNetwork::open(engine.clone(), &dir.join("subnet")).await?.network().clone();
+        let network =
+            NodeNetwork::open(engine.clone(), &dir.join("subnet")).await?.network().clone();
         let probes = [("client", 1), ("server", 2)].map(|(id, offset)| Probe {
             id: id.to_owned(),
             address: Ipv4Addr::from(u32::from(network.gateway) + offset),
@@ -99,10 +101,16 @@ pub fn without_node<'a>(
             service: String::new(),
             dns: Vec::new(),
             links: BTreeMap::new(),
-            attachments: vec![Attachment { network: network.id.clone(), address: probe.address, aliases: Vec::new() }],
+            attachments: vec![Attachment {
+                network: network.id.clone(),
+                address: probe.address,
+                aliases: Vec::new(),
+            }],
         };
         let containers = probes.iter().map(container).collect();
-        engine.apply(&Desired { networks: vec![network.clone()], containers, ..Desired::default() }).await?;
+        engine
+            .apply(&Desired { networks: vec![network.clone()], containers, ..Desired::default() })
+            .await?;
         engine.finish_recovery();
         test(runtime, engine, &network, &probes).await
     })
@@ -191,7 +199,11 @@ fn query_dns(server: Ipv4Addr) -> io::Result<()> {
     for _ in 0..DNS_ATTEMPTS {
         socket.send(&EMPTY_QUERY)?;
         match socket.recv(&mut [0; 512]) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+                ) => {}
             received => return received.map(drop),
         }
     }

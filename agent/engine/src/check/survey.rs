@@ -64,7 +64,8 @@ fn kernel() -> Vec<Finding> {
     if shoal_runtime::userns_disabled() {
         let problem = "user namespaces are disabled, so user IDs cannot be remapped and mounts cannot \
                        be locked; on older kernels, two containers that share a volume can gain root";
-        let fix = "set user.max_user_namespaces=65536 in /etc/sysctl.d, and run \"sysctl --system\"";
+        let fix =
+            "set user.max_user_namespaces=65536 in /etc/sysctl.d, and run \"sysctl --system\"";
         findings.push(Security.note(problem, fix).lacking(HostFeature::UserNamespaces));
     }
     if shoal_runtime::is_apparmor_unusable() {

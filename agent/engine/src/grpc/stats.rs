@@ -7,8 +7,8 @@ use tonic::{Request, Response};
 
 use super::{Reply, reply};
 use crate::node::network_paths;
-use crate::standalone::StandaloneContainers;
 use crate::ops::usage::UsageMonitor;
+use crate::standalone::StandaloneContainers;
 
 /// The `Stats` gRPC service.
 pub struct StatsApi {
@@ -39,7 +39,10 @@ impl Stats for StatsApi {
         Ok(Response::new(v1::CheckNetworkResponse { paths, node_errors: Vec::new() }))
     }
 
-    async fn check_nodes(&self, _: Request<v1::CheckNodesRequest>) -> Reply<v1::CheckNodesResponse> {
+    async fn check_nodes(
+        &self,
+        _: Request<v1::CheckNodesRequest>,
+    ) -> Reply<v1::CheckNodesResponse> {
         let findings = crate::check::node(&self.standalone).await;
         let checked_at = Some(std::time::SystemTime::now().into());
         let nodes = vec![v1::NodeCheck { findings, checked_at, ..Default::default() }];

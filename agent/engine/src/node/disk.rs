@@ -71,7 +71,8 @@ fn update_warning(node: &Node) {
 /// Returns a finding if the filesystem of `dir` is full or nearly full.
 pub(crate) fn check_space(dir: &Path) -> Option<Finding> {
     let fix = "run \"ctl system df\" and \"ctl system prune\", or enlarge the disk";
-    let full = full_reason(dir, FULL_THRESHOLD).map(|full| HostCheck::Disk.error(full.message, fix));
+    let full =
+        full_reason(dir, FULL_THRESHOLD).map(|full| HostCheck::Disk.error(full.message, fix));
     full.or_else(|| Some(HostCheck::Disk.warning(usage_warning(dir, WARNING_PERCENT)?, fix)))
 }
 

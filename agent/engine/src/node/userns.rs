@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use shoal_findings::HostCheck;
 use anyhow::{anyhow, bail};
+use shoal_findings::HostCheck;
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::IdRange;
 
@@ -48,10 +48,13 @@ impl UsernsPolicy {
         let range = match setting {
             None => {
                 if let Some(login) = find_overlap(DEFAULT_RANGE) {
-let finding = HostCheck::Security.note(
-format!("user {login} has full access to containers with --userns remapped"),
-"set userns-remap in agent.toml to a range without that user's IDs");
-shoal_findings::set("userns-range", [finding]);
+                    let finding = HostCheck::Security.note(
+                        format!(
+                            "user {login} has full access to containers with --userns remapped"
+                        ),
+                        "set userns-remap in agent.toml to a range without that user's IDs",
+                    );
+                    shoal_findings::set("userns-range", [finding]);
                 }
                 return Ok(Self { range: DEFAULT_RANGE, by_default: false });
             }

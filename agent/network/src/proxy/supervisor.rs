@@ -54,12 +54,15 @@ impl Supervisor {
         loop {
             let config = Arc::clone(&self.config.borrow_and_update());
             if config.generation > 0 {
-let applied = self.apply(&config).await;
-let finding = applied.as_ref().err().map(|_| shoal_findings::HostCheck::Network.error(
-"container DNS and published ports on loopback are unavailable",
-"read why the proxy cannot start with \"journalctl -u shoal\""));
-shoal_findings::set("proxy", finding);
-if let Err(error) = applied {
+                let applied = self.apply(&config).await;
+                let finding = applied.as_ref().err().map(|_| {
+                    shoal_findings::HostCheck::Network.error(
+                        "container DNS and published ports on loopback are unavailable",
+                        "read why the proxy cannot start with \"journalctl -u shoal\"",
+                    )
+                });
+                shoal_findings::set("proxy", finding);
+                if let Err(error) = applied {
                     tracing::error!(%error, "cannot start or configure the proxy");
                     self.replace().await;
                     continue;

@@ -192,7 +192,9 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
             "cgroup v2 supports neither per-cgroup swappiness nor disabling the OOM killer"
         );
     }
-    if let Some(block_io) = limits.block_io() && has("io")? {
+    if let Some(block_io) = limits.block_io()
+        && has("io")?
+    {
         v2_block_io(path, block_io)?;
     }
     let cpu = limits.cpu().as_ref();

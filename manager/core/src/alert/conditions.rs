@@ -14,9 +14,10 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, HostError, HostWarning, IngressFailed,
-    LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown, QuorumLost, RouteFailing,
-    ServiceDown, ServiceUnhealthy, ServiceUnschedulable, VolumeOperationSlow,
+    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, HostError,
+    HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown,
+    QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy, ServiceUnschedulable,
+    VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -204,8 +205,8 @@ impl Scan<'_> {
                 DiskNearlyFull,
                 LogShippingFailed,
                 IngressFailed,
-HostError,
-HostWarning,
+                HostError,
+                HostWarning,
             ];
             unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
             if node.is_shutting_down() {

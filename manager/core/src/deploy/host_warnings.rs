@@ -11,7 +11,8 @@ use crate::volume_operation::backup::policy::cluster_policy;
 
 /// Returns the warnings for the services that `changes` creates or updates.
 pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
-    let (mut services, mut networks, mut policies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let (mut services, mut networks, mut policies) =
+        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for change in changes.as_slice() {
         let Change::Put { object, .. } = change else { continue };
         match object {
@@ -19,7 +20,9 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
             Object::Network(one) => networks.extend([(one.id, &*one.spec)]),
             Object::Stack(stack) => {
                 let volumes = stack.spec.volumes.iter();
-                policies.extend(volumes.filter_map(|one| Some((one.name.as_str(), one.backup.as_ref()?))));
+                policies.extend(
+                    volumes.filter_map(|one| Some((one.name.as_str(), one.backup.as_ref()?))),
+                );
             }
             _ => {}
         }
@@ -35,8 +38,10 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
     for (name, service) in services {
         let (task, container) = (service.spec.task(), service.spec.task().container());
         let rules = PlacementRules::from_spec(task);
-        let limits = container.limit_features().into_iter().map(|one| (one, "will run there without them"));
-        let required = required(store, task, &networks).into_iter().map(|one| (one, "cannot run there"));
+        let limits =
+            container.limit_features().into_iter().map(|one| (one, "will run there without them"));
+        let required =
+            required(store, task, &networks).into_iter().map(|one| (one, "cannot run there"));
         let backups = container.mounts.iter().any(is_backed_up);
         let backups = backups.then_some((HostFeature::Restic, "cannot be backed up there"));
         for (feature, effect) in limits.chain(required).chain(backups) {

@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 use shoal_proto::TaskId;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{
-    HostCheck, HostFeature, NodeAvailability, NodeRole, NodeState, Placement, Platform, PortProtocol, PortSpec, Resources,
-    TaskState,
+    HostCheck, HostFeature, NodeAvailability, NodeRole, NodeState, Placement, Platform,
+    PortProtocol, PortSpec, Resources, TaskState,
 };
 
 use super::Scheduler;

@@ -39,7 +39,10 @@ fn missing_features_show_in_the_status_and_warn_the_deploy() {
     let host = &lab.cluster(1, 0)[0];
     host.sh("mv /usr/bin/restic /srv; mount --bind /dev/null /sys/fs/cgroup/cgroup.controllers");
     let checked = host.ctl(&["node", "check"]).stdout;
-    assert!(checked.contains("apt install restic") && checked.contains("cgroup_enable=memory"), "{checked}");
+    assert!(
+        checked.contains("apt install restic") && checked.contains("cgroup_enable=memory"),
+        "{checked}"
+    );
     let status = || host.ctl(&["status"]).stdout;
     let shown = until("the status has a note", status, |text| text.contains("restic"));
     assert!(shown.contains("memory limits"), "{shown}");

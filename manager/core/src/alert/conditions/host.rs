@@ -11,7 +11,9 @@ const MAX_QUOTED: usize = 3;
 
 impl Scan<'_> {
     pub(super) fn host(&mut self, node: &Node) {
-        for (condition, severity) in [(HostError, FindingSeverity::Error), (HostWarning, FindingSeverity::Warning)] {
+        for (condition, severity) in
+            [(HostError, FindingSeverity::Error), (HostWarning, FindingSeverity::Warning)]
+        {
             let findings = node.status.findings().iter().filter(|one| one.severity() == severity);
             let (problems, fixes): (Vec<&str>, Vec<&str>) =
                 findings.take(MAX_QUOTED).map(|one| (&*one.problem, &*one.fix)).unzip();

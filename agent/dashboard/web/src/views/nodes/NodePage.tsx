@@ -15,6 +15,7 @@ import { TaskTable } from "@/views/tasks/TaskTable";
 import { Capacity } from "@/views/usage/Capacity";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 import { NodeActions } from "./NodeActions";
+import { NodeFindings } from "./NodeFindings";
 import { NodeVolumes } from "./NodeVolumes";
 
 export function NodePage({ name, tab }: { name: string; tab?: string }) {
@@ -55,6 +56,7 @@ export function NodePage({ name, tab }: { name: string; tab?: string }) {
         selected={tab}
         tabs={{
           Overview: overview,
+          Checks: <NodeFindings key={node.id} node={node} />,
           Volumes: <NodeVolumes node={node.id} />,
           Events: <EventTable about={{ node: [name] }} />,
         }}
