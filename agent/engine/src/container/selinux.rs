@@ -1,11 +1,12 @@
 //! Chooses the SELinux labels of a container. Only a `label` option confines a container, and only on
 //! a host with SELinux (decision 0103).
 
+mod policy;
+
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use oci_spec::runtime::Mount as OciMount;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::selinux::{self, LabelOptions};
@@ -17,8 +18,6 @@ use super::mount_sources::MountSources;
 use super::mounts;
 use crate::node::Node;
 
-/// The kernel file that validates a context. It exists only if SELinux is enabled.
-const VALIDATOR: &str = "/sys/fs/selinux/context";
 /// Number of MCS categories in the policies of Red Hat and Debian.
 const CATEGORIES: u64 = 1024;
 /// Directories that must keep their labels, in addition to the system paths.
@@ -40,11 +39,11 @@ impl Labels {
     pub(super) fn of(id: &str, spec: &ContainerSpec) -> anyhow::Result<Self> {
         let options = selinux::check(spec)?;
         let labels = match options.context.filter(|_| !options.disable) {
-            Some(context) if !Path::new(VALIDATOR).exists() => {
+            Some(context) if !policy::is_enabled() => {
                 bail!("label={context}: this host has no SELinux")
             }
             Some(context) => Self { process: context.to_owned(), ..Self::default() },
-            None if options.confines() && Path::new(VALIDATOR).exists() => policy_defaults()
+            None if options.confines() && policy::is_enabled() => policy::container_defaults()
                 .and_then(|defaults| Self::new(&defaults, &options, &default_level(id, spec)))
                 .context(
                     "the SELinux policy has no contexts for containers; install container-selinux \
@@ -52,21 +51,18 @@ impl Labels {
                 )?,
             None => return Ok(Self::default()),
         };
-        for context in [&labels.process].into_iter().chain(&labels.private) {
-            fs::write(VALIDATOR, context).map_err(|error| {
-                anyhow!(
-                    "the SELinux policy of this host rejects {context}: {error}; correct the label \
-                     options, or install container-selinux"
-                )
-            })?;
-        }
+        [&labels.process]
+            .into_iter()
+            .chain(&labels.private)
+            .try_for_each(|one| policy::check(one))?;
+        policy::check_transition(&labels.process)?;
         Ok(labels)
     }
 
     /// Applies `options` to `defaults`, the content of the policy's `lxc_contexts`.
     fn new(defaults: &str, options: &LabelOptions<'_>, level: &str) -> Option<Self> {
         let parts = |name: &str| {
-            let mut parts = setting(defaults, name)?.split(':');
+            let mut parts = policy::setting(defaults, name)?.split(':');
             Some((options.user.unwrap_or(parts.next()?), parts.next()?, parts.next()?))
         };
         let level = options.level.unwrap_or(level);
@@ -122,17 +118,6 @@ fn is_protected(path: &Path) -> bool {
         || PROTECTED_DIRS.split(' ').any(|dir| path == Path::new(dir))
         // sshd could no longer read the user's keys.
         || path.parent() == Some(Path::new("/home"))
-}
-
-fn policy_defaults() -> Option<String> {
-    let config = fs::read_to_string("/etc/selinux/config").ok()?;
-    let policy = setting(&config, "SELINUXTYPE")?;
-    fs::read_to_string(format!("/etc/selinux/{policy}/contexts/lxc_contexts")).ok()
-}
-
-fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut pairs = text.lines().filter_map(|line| line.split_once('='));
-    pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'))
 }
 
 /// Derives two categories from the container's ID, or from its `Z` sources if it has any. Otherwise
