@@ -379,7 +379,7 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
     if let Err(error) = node.payloads.close() {
         tracing::warn!(%error, "cannot unmount the secrets tmpfs");
     }
-    if let Err(error) = node.network.remove_all().await {
+    if let Err(error) = node.network.close().await {
         tracing::warn!(%error, "cannot remove the network configuration");
     }
     node.runtime.close();
@@ -404,6 +404,9 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     shoal_ingress::kill_all(&config.run_dir.join(INGRESS_DIR)).await;
     let network = network.remove_all().await;
+    if let Ok(Some(kept)) = &network {
+        tracing::warn!("{kept}");
+    }
     runtime.close();
     result.into_iter().collect::<Result<(), _>>()?;
     network?;
@@ -428,10 +431,12 @@ fn open_payloads(config: &Config) -> anyhow::Result<Payloads> {
     Payloads::open(config.run_dir.join("payloads")).context("cannot create the secrets tmpfs")
 }
 
-/// Periodically protects binfmt emulators, which can be installed while containers run.
-async fn watch_emulators() {
+/// Periodically protects binfmt emulators, which can be installed while containers run, and raises
+/// sysctl limits that were lowered again.
+async fn watch_kernel_settings() {
     while shoal_spawn::blocking(shoal_runtime::protect_emulators).await.is_ok() {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        host::raise_sysctl_limits();
     }
 }
 
@@ -444,7 +449,7 @@ async fn open_host(config: &Config) -> anyhow::Result<(Runtime, Engine)> {
     };
     let runtime =
         Runtime::open(RuntimeConfig { run_dir: config.run_dir.join("containers"), cgroup_parent })?;
-    shoal_spawn::task(watch_emulators());
+    shoal_spawn::task(watch_kernel_settings());
     let network = Engine::open(EngineConfig {
         instance,
         state_dir: config.run_dir.join("network"),

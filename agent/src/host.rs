@@ -29,12 +29,21 @@ const SYSCTL_MINIMUMS: [(&str, u64); 3] = [
 
 /// Raises the shared sysctl limits that are below their minimum.
 pub(crate) fn raise_sysctl_limits() {
+    let mut failed = Vec::new();
     for (path, minimum) in SYSCTL_MINIMUMS {
         let now = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
         if now.is_some_and(|now: u64| now < minimum)
-            && let Err(error) = fs::write(path, minimum.to_string())
+            && fs::write(path, minimum.to_string()).is_err()
         {
-            tracing::warn!(path, %error, "cannot raise the sysctl to {minimum}; containers may exhaust this shared limit");
+            let key = path.trim_start_matches("/proc/sys/").replace('/', ".");
+            failed.push(format!("{key}={minimum}"));
         }
     }
+    let finding = (!failed.is_empty()).then(|| {
+        shoal_findings::HostCheck::Kernel.note(
+            "cannot raise limits that all containers share and may exhaust",
+            format!("run `sysctl -w {}` on the host", failed.join(" ")),
+        )
+    });
+    shoal_findings::set("sysctl-limits", finding);
 }

@@ -33,6 +33,8 @@ pub struct IngressOptions {
     pub access_log: PathBuf,
     /// Describes the process that listens on a TCP port.
     pub port_owner: fn(u16) -> Option<String>,
+    /// Receives the ports on which the ingress listens, whenever they may have changed.
+    pub report_ports: Box<dyn Fn(Vec<u16>) + Send + Sync>,
     /// Receives the reason why routes cannot be served, and an empty text once they can.
     pub report: Box<dyn Fn(&str) + Send + Sync>,
 }
@@ -169,6 +171,7 @@ impl Supervisor {
             self.sent = SentState::default();
             self.process.discard().await;
         }
+        (self.options.report_ports)(self.listeners.ports());
         let needs_check = !errors.is_empty() || access_log::is_enabled(&config);
         self.next_check = needs_check.then(|| Instant::now() + CHECK_INTERVAL);
         self.config = Some(config);

@@ -8,13 +8,16 @@ pub(crate) mod drift_monitor;
 mod encryption;
 mod guard;
 mod host_addresses;
+mod host_firewall;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
 pub(crate) mod reachability;
+mod removal;
 mod repair;
 mod stale_endpoints;
 mod switch_ports;
+mod sysctl_repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -47,6 +50,7 @@ use crate::model::firewall::{Device, Family, FirewallModel, HostState};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::model::port_holders::PortHolder;
+use crate::model::traffic::Traffic;
 use crate::overlay::{self, Overlay};
 use crate::proxy::{self, Proxy};
 use crate::tunnel::Tunnel;
@@ -54,11 +58,14 @@ use crate::tunnel::Tunnel;
 use address_owners::AddressOwners;
 pub use attach::{AttachRequest, InterfaceSettings};
 use dns_clients::DnsClients;
+use host_firewall::TrafficSources;
 use persisted_state::Persisted;
 use port_conflicts::ForwardedPorts;
 pub use port_conflicts::PortConflict;
+pub use removal::KeptForwarding;
 use stale_endpoints::EndpointHistory;
 use switch_ports::SwitchState;
+use sysctl_repair::SysctlSchedule;
 
 /// Delay before retrying a port that another process has bound.
 const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -105,8 +112,8 @@ struct Shared {
     names: InstanceNames,
     driver: FirewallKind,
     has_ipv6_firewall: bool,
-    /// Set only with the nftables backend. The iptables backend manages the host's chains itself.
-    coexist: Option<Mutex<Coexist>>,
+    coexist: Mutex<Coexist>,
+    traffic: parking_lot::Mutex<TrafficSources>,
     netlink: Handle,
     /// Connection for background deletions of interfaces. Each blocks it for tens of milliseconds.
     deletions: Handle,
@@ -159,8 +166,7 @@ struct Applied {
     /// Whether the routes to containers were complete at the last check, and the desired state has
     /// not changed since.
     are_routes_verified: bool,
-    /// Address families used by at least one network.
-    families: Vec<Family>,
+    sysctls: SysctlSchedule,
     /// Whether firewall rules may be installed.
     has_rules: bool,
     /// Whether any rule forwards a VIP or a published port.
@@ -192,10 +198,7 @@ impl Engine {
         let antispoof = Antispoof::new(config.load_classifier)?;
         let switch = Switch::new(netlink.clone(), config.load_classifier)?;
         let events = AddressEvents::subscribe().map_err(NetworkError::io("netlink".as_ref()))?;
-        if let Err(error) = sysctl::raise_neighbor_limits() {
-            tracing::warn!(%error, "cannot raise the neighbor table limits; the table may overflow with many \
-                 containers");
-        }
+        sysctl_repair::raise_neighbor_limits();
         let proxy = Proxy::open(proxy::ProxyOptions {
             program: config.program.clone(),
             dir: config.state_dir.join("proxy"),
@@ -204,13 +207,13 @@ impl Engine {
         });
         let proxy = proxy.await?;
         let (peers, known) = watch::channel(BTreeMap::new());
-        let coexist = || Mutex::new(Coexist::new(&names));
         let tunnel = Tunnel::new(netlink.clone(), &config.state_dir, config.key_file.clone());
         let overlay = Overlay::new(&config.state_dir, names.anchor());
         let shared = Shared {
             driver: firewall.kind(),
             has_ipv6_firewall: firewall.has_ipv6(),
-            coexist: (firewall.kind() == FirewallKind::Nftables).then(coexist),
+            coexist: Mutex::new(Coexist::new(&names, firewall.kind())),
+            traffic: TrafficSources::open(&config.state_dir).into(),
             names,
             netlink,
             deletions: link::connect()?,
@@ -235,7 +238,7 @@ impl Engine {
                 route_events: RouteEvents::subscribe()
                     .map_err(NetworkError::io("netlink".as_ref()))?,
                 are_routes_verified: false,
-                families: Vec::new(),
+                sysctls: SysctlSchedule::new().map_err(NetworkError::io("netlink".as_ref()))?,
                 has_rules: true,
                 is_forwarding: false,
                 invalid_peers: BTreeSet::new(),
@@ -389,7 +392,8 @@ impl Engine {
         if applied.overlay.lacks_device() || tunnel_error.is_some() {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
-        self.apply_rules(&mut applied, &views).await?;
+        let traffic = host_firewall::traffic_of(&reachable, &views, &applied.host);
+        self.apply_rules(&mut applied, &views, traffic).await?;
         self.ensure_guard(&mut applied).await?;
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
@@ -423,10 +427,10 @@ impl Engine {
         &self,
         applied: &mut Applied,
         views: &[FirewallModel],
+        traffic: Traffic,
     ) -> Result<(), NetworkError> {
-        let in_use = views.iter().filter(|view| view.is_in_use());
-        let families: Vec<Family> = in_use.map(|view| view.family).collect();
         if views.iter().all(FirewallModel::is_idle) {
+            self.admit(traffic).await;
             return if applied.has_rules { self.clear_rules(applied).await } else { Ok(()) };
         }
         applied.has_rules = true;
@@ -438,24 +442,11 @@ impl Engine {
         if let Some(previous_backend) = applied.previous_backend.take() {
             previous_backend.clear().await;
         }
-        if let Some(coexist) = &self.shared.coexist {
-            let is_first = applied.desired.is_none();
-            match (applied.families.is_empty(), families.is_empty()) {
-                (true, false) => coexist.lock().await.check(&families).await,
-                (had_none, true) if is_first || !had_none => coexist.lock().await.clear().await,
-                _ => {}
-            }
-        }
-        applied.firewall.apply(views).await?;
-        applied.families = families;
-        Ok(())
+        self.admit(traffic).await;
+        applied.firewall.apply(views).await
     }
 
     async fn clear_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
-        applied.families.clear();
-        if let Some(coexist) = &self.shared.coexist {
-            coexist.lock().await.clear().await;
-        }
         if let Some(previous_backend) = applied.previous_backend.take() {
             previous_backend.clear().await;
         }
@@ -601,38 +592,5 @@ impl Engine {
     /// after the engine stops, unless [`Self::remove_all`] is called.
     pub async fn is_forwarding(&self) -> bool {
         self.shared.applied.lock().await.is_forwarding
-    }
-
-    /// Reverts all changes to the host's network. The node must have no containers.
-    ///
-    /// # Errors
-    ///
-    /// Returns the first failure, after attempting the remaining cleanup.
-    pub async fn remove_all(&self) -> Result<(), NetworkError> {
-        let pending = std::mem::take(&mut *self.shared.detaching.lock().await);
-        for work in pending.into_values() {
-            // The task logs its own errors.
-            let _ = work.await;
-        }
-        let mut applied = self.shared.applied.lock().await;
-        self.shared.proxy.lock().await.shutdown().await;
-        applied.desired = None;
-        self.shared.switch_state.lock().await.set(SwitchState::default());
-        self.shared.applied_networks.send_replace(BTreeSet::new());
-        applied.has_rules = true;
-        applied.is_forwarding = false;
-        let Shared { netlink, names, .. } = &*self.shared;
-        let overlay = applied.overlay.remove(netlink, &names.overlay()).await;
-        let tunnel = applied.tunnel.remove().await;
-        let table = self.clear_rules(&mut applied).await;
-        let mut devices = Ok(());
-        for (_, device) in link::devices(&self.shared.netlink).await? {
-            if self.shared.names.is_own(&device) {
-                devices = devices.and(link::delete(&self.shared.netlink, &device).await);
-            }
-        }
-        let forwarding = sysctl::restore_forwarding(&self.shared.config.state_dir);
-        let guard = self.ensure_guard(&mut applied).await;
-        table.and(guard).and(overlay).and(tunnel).and(devices).and(forwarding)
     }
 }

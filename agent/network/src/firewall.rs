@@ -12,11 +12,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use shoal_findings::{Finding, HostCheck};
+
 use crate::error::NetworkError;
 use crate::firewall::iptables::Iptables;
 use crate::firewall::nft::Nft;
-use crate::model::firewall::FirewallModel;
+use crate::model::desired::Protocol;
+use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name::InstanceNames;
+use crate::model::traffic::{Listener, Purpose, Traffic};
 
 /// A firewall backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,9 +81,42 @@ impl PreviousBackend {
             fs::write(&self.file, self.now.to_string()).map_err(NetworkError::io(&self.file))
         });
         if let Err(error) = cleared {
-            tracing::warn!(%error, "cannot remove old {} rules", self.firewall.kind());
+            report_old_rules(self.firewall.kind(), &error);
         }
     }
+}
+
+fn report_old_rules(kind: FirewallKind, error: &NetworkError) {
+    let problem =
+        format!("cannot remove Shoal's old {kind} rules, which may misroute traffic: {error}");
+    shoal_findings::set("old-rules", [HostCheck::Firewall.warning(problem, "reboot the host")]);
+}
+
+/// Checks, without an engine and without changing any rule, that a backend is usable and that no
+/// other firewall blocks containers or the incoming `ports`.
+pub async fn check_firewall(
+    choice: Option<FirewallKind>,
+    ports: &[(Protocol, u16)],
+) -> Vec<Finding> {
+    let names = InstanceNames::new("");
+    let listeners =
+        ports.iter().map(|(protocol, port)| Listener::new(Purpose::Agent, *protocol, *port));
+    let traffic = Traffic {
+        families: vec![Family::V4],
+        listeners: listeners.collect(),
+        ..Traffic::default()
+    };
+    let mut findings = coexist::preview(&names, &traffic).await;
+    if let Err(error) = Firewall::choose(&names, choice).await {
+        let fix = match choice {
+            None => "install the package iptables, or nftables 1.0.2 or later",
+            Some(_) => {
+                "remove the agent's `firewall` setting, so that it uses any backend that works"
+            }
+        };
+        findings.push(HostCheck::Firewall.error(error.to_string(), fix));
+    }
+    findings
 }
 
 impl Firewall {
@@ -94,17 +131,17 @@ impl Firewall {
         wanted: Option<FirewallKind>,
         state_dir: &Path,
     ) -> Result<(Self, Option<PreviousBackend>), NetworkError> {
-        let found = Self::open(names, wanted).await?;
+        let found = Self::choose(names, wanted).await?;
         let (file, now) = (state_dir.join("firewall"), found.kind());
         let known = fs::read_to_string(&file).unwrap_or_default();
         let mut kinds = known.split_whitespace().filter_map(|kind| kind.parse().ok());
         let mut previous = None;
         if let Some(before) = kinds.find(|kind: &FirewallKind| *kind != now) {
-            match Self::open(names, Some(before)).await {
+            match Self::open(names, before).await {
                 Ok(firewall) => {
                     previous = Some(PreviousBackend { firewall, file: file.clone(), now })
                 }
-                Err(error) => tracing::warn!(%error, "cannot remove old {before} rules"),
+                Err(error) => report_old_rules(before, &error),
             }
         }
         let other = previous.as_ref().map(|previous| format!(" {}", previous.firewall.kind()));
@@ -113,19 +150,35 @@ impl Firewall {
         Ok((found, previous))
     }
 
-    async fn open(
+    async fn open(names: &InstanceNames, kind: FirewallKind) -> Result<Self, NetworkError> {
+        Ok(match kind {
+            FirewallKind::Nftables => Self::Nft(Nft::open(names.clone()).await?),
+            FirewallKind::Iptables => Self::Iptables(Iptables::open(names.clone()).await?),
+        })
+    }
+
+    /// Opens the requested backend, or the first one that can load the engine's rules.
+    async fn choose(
         names: &InstanceNames,
         wanted: Option<FirewallKind>,
     ) -> Result<Self, NetworkError> {
-        let nft = async || Ok(Self::Nft(Nft::open(names.clone()).await?));
-        let iptables = async || Ok(Self::Iptables(Iptables::open(names.clone()).await?));
+        let nft = async || {
+            let (version, opened) =
+                tokio::join!(nft::check_version(), Self::open(names, FirewallKind::Nftables));
+            version.and(opened)
+        };
+        let iptables = || Self::open(names, FirewallKind::Iptables);
         match wanted {
             Some(FirewallKind::Nftables) => nft().await,
             Some(FirewallKind::Iptables) => iptables().await,
             None => match nft().await {
-                Err(error) => iptables().await.map_err(|other: NetworkError| {
-                    NetworkError::NoFirewall(error.to_string(), other.to_string())
-                }),
+                Err(error) => {
+                    tracing::info!(%error, "falling back to iptables");
+                    let neither = |other: NetworkError| {
+                        NetworkError::NoFirewall(error.to_string(), other.to_string())
+                    };
+                    iptables().await.map_err(neither)
+                }
                 found => found,
             },
         }

@@ -14,4 +14,5 @@ pub(crate) mod route_events;
 pub(crate) mod rtnl;
 pub(crate) mod subprocess;
 pub(crate) mod sysctl;
+pub(crate) mod sysctl_config;
 pub(crate) mod tc;

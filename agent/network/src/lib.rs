@@ -19,10 +19,11 @@ mod tunnel;
 pub use endpoint::antispoof::LoadClassifier;
 pub use engine::reachability::check::{PathReport, PathReports, PathState};
 pub use engine::{
-    ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, PortConflict,
+    ApplyReport, AttachRequest, Engine, EngineConfig, InterfaceSettings, KeptForwarding,
+    PortConflict,
 };
 pub use error::NetworkError;
-pub use firewall::{FirewallKind, UnknownFirewall};
+pub use firewall::{FirewallKind, UnknownFirewall, check_firewall};
 pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
 pub use model::desired::{

@@ -13,6 +13,7 @@ pub(crate) mod port_holders;
 pub(crate) mod port_range;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;
+pub(crate) mod traffic;
 
 /// DNS listening port on the gateway addresses. Port 53 is left to the host. The port must be
 /// privileged: a local user who binds it on any other address could spoof responses from the

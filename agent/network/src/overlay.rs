@@ -484,7 +484,7 @@ impl Overlay {
 }
 
 async fn bring_up(netlink: &Handle, index: u32, device: &str) -> Result<(), NetworkError> {
-    sysctl::set_up_overlay(device)?;
+    sysctl::Settings::of_overlay(device).apply()?;
     link::add_address(netlink, index, Ipv4Net::new_assert(ADDRESS, 32).into()).await?;
     link::set_up(netlink, index, device).await
 }

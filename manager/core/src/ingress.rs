@@ -177,6 +177,7 @@ pub(crate) fn port_taken_by(store: &Store, service: &Service, spec: &ServiceSpec
 pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
     let settings = settings(store);
     let reports = health::Reports::new(store);
+    let [http, https] = settings.ports().map(|port| health::blocked(store, port));
     let alerts = store.alerts().filter(|alert| alert.condition == AlertCondition::RouteFailing);
     let alerted: BTreeSet<&str> = alerts.map(|alert| alert.subject.name.as_str()).collect();
     let mut routes = Vec::new();
@@ -189,6 +190,9 @@ pub fn list_routes(store: &Store, stack: Option<StackId>) -> Vec<RouteStatus> {
             let failure = reports.failure(service, route);
             let failure = failure
                 .filter(|one| one.is_recent || alerted.contains(service.spec.name.as_str()))
+                .or_else(
+                    || if route.tls() == RouteTls::None { http.clone() } else { https.clone() },
+                )
                 .unwrap_or_default();
             let status = RouteStatus {
                 failure: failure.kind.into(),

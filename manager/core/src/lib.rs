@@ -18,6 +18,7 @@ pub mod deploy;
 pub mod dispatch;
 pub mod encryption;
 pub mod host_features;
+pub mod host_firewall;
 pub mod image;
 pub mod ingress;
 pub mod lookup;

@@ -6,6 +6,7 @@ pub use shoal_proto::MAX_PROBED_PEERS;
 use shoal_proto::NodeId;
 use shoal_proto::v1::{NetworkPath, NetworkPathState, NodeState};
 
+use crate::host_firewall;
 use crate::store::{Node, Store};
 
 /// Adds names and a remedy to a path that `source` reported. Returns `None` for an unknown node.
@@ -15,7 +16,11 @@ pub fn describe(store: &Store, source: NodeId, path: NetworkPath) -> Option<Netw
     let (from, to, port) = (name_and_host(source), name_and_host(target), path.udp_port);
     let remedy = match path.state() {
         NetworkPathState::Ok => String::new(),
-        NetworkPathState::Blocked => format!("open UDP port {port} on {to} for {from}"),
+        NetworkPathState::Blocked => {
+            let finding = host_firewall::blocking(target, &format!("{port}/udp"));
+            let command = finding.map(|finding| format!(": {}", finding.fix)).unwrap_or_default();
+            format!("open UDP port {port} on {to} for {from}{command}")
+        }
         NetworkPathState::Unreachable => format!(
             "check the advertised address of {to} and the route from {from}, and open UDP port {port}"
         ),

@@ -1,5 +1,6 @@
 //! The `Ingress` service.
 
+use shoal_core::host_firewall;
 use shoal_core::ingress::{self, IngressError, certificates};
 use shoal_core::lookup;
 use shoal_proto::v1::ingress_server::Ingress;
@@ -25,9 +26,12 @@ impl Ingress for Api {
             "" => None,
             name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
         };
+        let ports = ingress::settings(&store).ports().map(|port| format!("{port}/tcp"));
         let node_errors = store.nodes().filter_map(|node| {
-            let error = &node.status.warnings.as_ref()?.ingress;
-            (!error.is_empty()).then(|| (node.spec.name.clone(), error.clone()))
+            let error = Some(node.status.warnings.as_ref()?.ingress.clone());
+            let blocked = ports.iter().find_map(|port| host_firewall::blocking(node, port));
+            let blocked = blocked.map(|finding| format!("{}; {}", finding.problem, finding.fix));
+            Some((node.spec.name.clone(), error.filter(|error| !error.is_empty()).or(blocked)?))
         });
         let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());
         Ok(Response::new(ListRoutesResponse { routes, node_errors }))

@@ -3,6 +3,7 @@
 mod check;
 mod cluster_restore;
 mod data_directory;
+mod firewalls;
 mod packages;
 mod shutdown;
 mod unit;

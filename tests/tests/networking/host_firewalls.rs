@@ -1,4 +1,5 @@
-//! Tests coexistence with the firewall rules of Docker, ufw and firewalld.
+//! Tests coexistence with the firewall rules of Docker, ufw and nftables. The real programs, and
+//! firewalld, are tested in `acceptance/hosts`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -24,27 +25,18 @@ const UFW: &str = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n:OUTPUT ACCE
     -A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
     -A ufw-before-forward -j ufw-user-forward\nCOMMIT\n";
 
-/// firewalld's rules with an empty trusted zone.
-const FIREWALLD: &str = "table inet firewalld {
-  chain filter_INPUT {
-    type filter hook input priority filter + 10; policy accept;
-    ct state { established, related } accept
-    ct status dnat accept
-    iifname \"lo\" accept
+/// An operator's own table, with a drop policy and a catch-all rule.
+const NFTABLES: &str = "table inet site {
+  chain input {
+    type filter hook input priority filter; policy drop;
+    ct state vmap { established : accept, related : accept, invalid : drop }
+    iif lo accept
     tcp dport 22 accept
-    ct state invalid drop
-    reject with icmpx admin-prohibited
   }
-  chain trusted {
-  }
-  chain filter_FORWARD {
-    type filter hook forward priority filter + 10; policy accept;
-    ct state { established, related } accept
-    ct status dnat accept
-    iifname \"lo\" accept
-    jump trusted
-    ct state invalid drop
-    reject with icmpx admin-prohibited
+  chain forward {
+    type filter hook forward priority filter; policy accept;
+    ct state established,related accept
+    reject
   }
 }
 ";
@@ -89,6 +81,7 @@ impl Site {
     /// Installs the other firewall's rules, then starts the agent and the workload.
     fn start(program: &str, rules: &str) -> Self {
         let mut agent = Agent::prepare();
+        agent.allow_error("table inet site blocks");
         let file = agent.file("rules", rules);
         match program {
             "nft" => run(&agent.host, "nft", &["-f", &file]),
@@ -215,30 +208,24 @@ fn works_with_ufw_policies() {
 }
 
 #[test]
-fn firewalld_allows_published_ports_and_agent_logs_remedy() {
+fn commands_in_findings_open_a_foreign_nftables_table() {
     let _turn = serial_guard();
     if skip() {
         return;
     }
-    let site = Site::start("nft", FIREWALLD);
-    site.wait_for_connectivity(
-        "only service and DNS traffic passes",
-        Connectivity { task: false, external: false, ..ALL },
-    );
-    if firewall().as_deref() != Some("iptables") {
-        let has_hint = |log: &String| log.contains("firewall-cmd --permanent --zone=trusted");
-        let log = until("the agent logs the firewall-cmd hint", || site.agent.log(), has_hint);
-        // Add the rules that following the hint would create.
-        for device in log.split("--add-interface=").skip(1).take(2) {
-            let device = device.split([' ', ';']).next().unwrap().replace('+', "*");
-            for direction in ["iifname", "oifname"] {
-                let device = format!("\"{device}\"");
-                let rule =
-                    ["add", "rule", "inet", "firewalld", "trusted", direction, &device, "accept"];
-                run(&site.agent.host, "nft", &rule);
-            }
-        }
-        site.wait_for_connectivity("all traffic passes", ALL);
+    let site = Site::start("nft", NFTABLES);
+    let commands = || -> Vec<String> {
+        let nodes = site.agent.must(&["node", "ls", "--format", "api"]);
+        let quoted = nodes.split('`').filter(|text| text.starts_with("nft "));
+        quoted.map(|command| command.replace('\\', "")).collect()
+    };
+    let fixes = until("both chains are reported", commands, |commands| commands.len() == 2);
+    let check = site.agent.expect_exit(1, &["network", "check"]).stderr;
+    assert!(check.contains("blocks the traffic of containers"), "{check}");
+    for command in fixes {
+        run(&site.agent.host, "sh", &["-c", &command]);
     }
+    site.wait_for_connectivity("all traffic passes", ALL);
+    until("the findings are cleared", commands, Vec::is_empty);
     site.tear_down(0);
 }

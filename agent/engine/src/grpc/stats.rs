@@ -36,7 +36,7 @@ impl Stats for StatsApi {
         request: Request<v1::CheckNetworkRequest>,
     ) -> Reply<v1::CheckNetworkResponse> {
         let paths = network_paths::check(self.standalone.node(), &request.get_ref().node).await;
-        Ok(Response::new(v1::CheckNetworkResponse { paths, node_errors: Vec::new() }))
+        Ok(Response::new(v1::CheckNetworkResponse { paths, ..Default::default() }))
     }
 
     async fn check_nodes(

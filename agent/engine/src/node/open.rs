@@ -119,8 +119,14 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
     let warnings = watch::Sender::default();
     let running = runtime.list()?;
     let log_shipper = LogShipper::open(config.data_dir.join("logs"), &running, warnings.clone());
-    let ingress =
-        open_ingress(&config.data_dir, config.ingress_dir, &runtime, warnings.clone()).await?;
+    let ingress = open_ingress(
+        &config.data_dir,
+        config.ingress_dir,
+        &runtime,
+        network.clone(),
+        warnings.clone(),
+    )
+    .await?;
     let shared = Shared {
         id: config.id,
         name: config.name,
@@ -175,6 +181,7 @@ async fn open_ingress(
     data_dir: &Path,
     run_dir: PathBuf,
     runtime: &Runtime,
+    network: Engine,
     warnings: watch::Sender<NodeWarnings>,
 ) -> anyhow::Result<Ingress> {
     let options = IngressOptions {
@@ -182,6 +189,7 @@ async fn open_ingress(
         run_dir,
         access_log: data_dir.join("ingress-access.log"),
         port_owner: |port| shoal_network::port_owner(Protocol::Tcp, port),
+        report_ports: Box::new(move |ports| network.set_http_ports(ports)),
         report: Box::new(move |error| {
             warnings.send_modify(|all| error.clone_into(&mut all.ingress))
         }),

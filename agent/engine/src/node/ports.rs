@@ -94,6 +94,7 @@ impl Ports {
         metrics: Option<SocketAddr>,
         registry: Option<SocketAddr>,
     ) {
+        network.set_agent_ports(listen, &[api, metrics, registry]);
         let everywhere = |port| Some(SocketAddr::from(([0; 4], port)));
         for (purpose, protocol, address) in [
             ("cluster port", PortProtocol::Tcp, Some(listen)),

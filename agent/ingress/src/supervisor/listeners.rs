@@ -25,6 +25,10 @@ impl Listeners {
         self.0.get(&port)
     }
 
+    pub(super) fn ports(&self) -> Vec<u16> {
+        self.0.keys().copied().collect()
+    }
+
     /// Opens `ports` and closes all others. Describes the ports that cannot be opened.
     pub(super) fn bind(
         &mut self,

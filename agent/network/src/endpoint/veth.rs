@@ -77,7 +77,7 @@ pub(crate) async fn add_veth(
         let filtered = antispoof.allow_only(handle, device, interface.address, &ipv6).await;
         filtered.map_err(NetworkError::Filter)?;
     }
-    sysctl::set_up_veth(&interface.outer)
+    sysctl::Settings::of_veth(&interface.outer).apply()
 }
 
 /// Brings the host end up and adds the host routes. All filters must be in place, because a running
@@ -89,9 +89,18 @@ pub(crate) async fn activate(handle: &Handle, interface: &Interface) -> Result<(
     up.await.map_err(NetworkError::netlink(format!("bring {} up", interface.outer)))?;
     add_host_route(handle, device, interface.address.into()).await?;
     let Some(ipv6) = ipv6 else { return Ok(()) };
-    sysctl::enable_ipv6(&interface.outer)?;
-    add_address(handle, device, IpNet::V6(Ipv6Net::new_assert(ROUTER, 64))).await?;
+    enable_ipv6(handle, device, &interface.outer).await?;
     add_host_route(handle, device, ipv6.into()).await
+}
+
+/// Makes the host end the container's IPv6 router.
+pub(crate) async fn enable_ipv6(
+    handle: &Handle,
+    device: u32,
+    name: &str,
+) -> Result<(), NetworkError> {
+    sysctl::enable_ipv6(name)?;
+    add_address(handle, device, IpNet::V6(Ipv6Net::new_assert(ROUTER, 64))).await
 }
 
 /// Adds the host route to a container address.

@@ -9,10 +9,15 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the repair loop. Never returns.
 pub(crate) async fn run(engine: Engine) {
+    // Calls to another firewall can be slow, and must not delay the repairs.
+    tokio::join!(repeat(|| engine.repair()), repeat(|| engine.check_host_firewall()));
+}
+
+async fn repeat<F: Future<Output = ()>>(pass: impl Fn() -> F) {
     let mut ticks = tokio::time::interval(REPAIR_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        engine.repair().await;
+        pass().await;
     }
 }

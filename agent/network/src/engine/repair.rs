@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use shoal_findings::HostCheck;
 use tokio::time::Instant;
 
 use super::{Applied, Engine, Shared};
@@ -21,30 +22,23 @@ use crate::model::desired::{Desired, Network};
 const PAUSE_FACTOR: u32 = 100;
 /// Maximum pause between route checks, which can be slow merely because the host is busy.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+const CONTAINER_ROUTES: &str = "the routes to containers";
 
 impl Engine {
-    /// Runs one repair pass over the tunnel, ports, routes and firewall rules.
+    /// Runs one repair pass over the tunnel, ports, sysctls, routes and firewall rules.
     pub(crate) async fn repair(&self) {
         self.check_tunnel().await;
         self.retry_ports(|next| next <= Instant::now()).await;
         let mut applied = self.shared.applied.lock().await;
+        self.repair_sysctls(&mut applied);
         let begin = Instant::now();
         if applied.next_check.is_none_or(|next| next <= begin) {
             self.repair_routes(&mut applied).await;
             let rest = (begin.elapsed() * PAUSE_FACTOR).min(MAX_CHECK_INTERVAL);
             applied.next_check = Some(Instant::now() + rest);
         }
-        if let Err(error) = self.repair_rules(&mut applied).await {
-            tracing::error!(%error, "cannot restore externally modified firewall rules");
-        }
-        let families = applied.families.clone();
-        if let Some(coexist) = self.shared.coexist.as_ref().filter(|_| !families.is_empty()) {
-            // Do not block updates during the check. Only removal of the last network waits for it,
-            // so that the check cannot re-add removed rules.
-            let mut coexist = coexist.lock().await;
-            drop(applied);
-            coexist.check(&families).await;
-        }
+        let error = self.repair_rules(&mut applied).await.err();
+        report(HostCheck::Firewall, "Shoal's firewall rules", error);
     }
 
     /// Fails if the firewall rules are known to be missing and cannot be restored, because
@@ -80,24 +74,25 @@ impl Engine {
     async fn repair_routes(&self, applied: &mut Applied) {
         let Shared { netlink, names, .. } = &*self.shared;
         let already_reported = applied.overlay.is_incomplete();
-        match applied.overlay.restore(netlink, &names.overlay()).await {
-            Ok(false) => {}
+        let restored = applied.overlay.restore(netlink, &names.overlay()).await;
+        match restored {
+            Ok(false) | Err(_) => {}
             Ok(true) if already_reported => {
                 tracing::info!("containers on other nodes can be reached again");
             }
             Ok(true) => {
                 tracing::warn!("restored routes to other nodes that were removed externally");
             }
-            Err(_) if already_reported => {}
-            Err(error) => tracing::error!(%error, "cannot restore routes to other nodes"),
         }
-        if applied.desired.is_some()
-            && let Err(error) = self.ensure_guard(applied).await
-        {
-            tracing::error!(%error, "cannot restore the protection against a firewall flush");
+        if restored.is_ok() || !already_reported {
+            report(HostCheck::Network, "the routes to other nodes", restored.err());
+        }
+        if applied.desired.is_some() {
+            let error = self.ensure_guard(applied).await.err();
+            report(HostCheck::Firewall, "the protection against a firewall flush", error);
         }
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
-            return;
+            return report(HostCheck::Network, CONTAINER_ROUTES, None);
         };
         if !applied.route_events.take() && applied.are_routes_verified {
             return;
@@ -107,13 +102,10 @@ impl Engine {
         let (routes, is_complete) = self.container_routes(&desired);
         let repaired = self.repair_container_routes(&desired, &routes).await;
         applied.are_routes_verified = is_complete && repaired.is_ok();
-        match repaired {
-            Ok(false) => {}
-            Ok(true) => {
-                tracing::warn!("restored routes to containers that were removed externally")
-            }
-            Err(error) => tracing::error!(%error, "cannot restore routes to containers"),
+        if matches!(repaired, Ok(true)) {
+            tracing::warn!("restored routes to containers that were removed externally");
         }
+        report(HostCheck::Network, CONTAINER_ROUTES, repaired.err());
     }
 
     /// Returns the routes that containers should have, and whether that covers all containers. A
@@ -155,7 +147,16 @@ impl Engine {
             link::add_subnet(netlink, anchor, gateway).await?;
             repaired = true;
         }
-        for (address, device) in missing(routes, &existing) {
+        let missing = missing(routes, &existing);
+        let devices = if missing.is_empty() { Vec::new() } else { link::devices(netlink).await? };
+        for (address, device) in missing {
+            // Setting `disable_ipv6` deletes the interface's address along with its routes.
+            if address.is_ipv6()
+                && let Some((_, name)) = devices.iter().find(|(index, _)| *index == device)
+                && let Err(error) = veth::enable_ipv6(netlink, device, name).await
+            {
+                tracing::debug!(%error, "cannot enable IPv6; the interface may be gone");
+            }
             match veth::add_host_route(netlink, device, address).await {
                 Ok(()) => repaired = true,
                 // The container is being detached. If the interface comes up again instead, that
@@ -166,6 +167,13 @@ impl Engine {
         }
         Ok(repaired)
     }
+}
+
+/// Reports the failure to restore `what` as a finding, or clears that finding.
+fn report(check: HostCheck, what: &str, error: Option<NetworkError>) {
+    let fix = "stop the program that changes Shoal's network configuration, and run `systemctl restart shoal`";
+    let finding = error.map(|error| check.error(format!("cannot restore {what}: {error}"), fix));
+    shoal_findings::set(what, finding);
 }
 
 /// Returns the routes whose address is not routed to any of its interfaces. An address can be

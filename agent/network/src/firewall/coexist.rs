@@ -9,195 +9,185 @@
 //! rules still apply. The added rules accept traffic on the engine's interfaces and leave filtering
 //! to the engine's table.
 //!
-//! Foreign nftables tables are never modified. If one blocks container traffic, a warning lists the
-//! rules to add.
+//! The engine also registers with firewalld. Other nftables tables, and the policy for the agent's
+//! own ports, are never modified. Traffic that they block is reported as a finding.
 
-mod foreign_nft;
+mod diagnosis;
+mod firewalld;
 mod host_iptables;
+mod iptables_parser;
+mod nft_parser;
+mod ruleset;
+mod survey;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::time::Duration;
 
+use shoal_findings::{Finding, HostCheck};
 use tokio::time::Instant;
 
 use crate::error::NetworkError;
-use crate::firewall::{iptables, nft};
+use crate::firewall::{FirewallKind, nft};
+use crate::kernel::link;
 use crate::kernel::netlink::NetfilterConnection;
-use crate::model::firewall::Family;
 use crate::model::name::InstanceNames;
+use crate::model::traffic::Traffic;
 
-use foreign_nft::BaseChain;
+use diagnosis::Diagnosis;
+use firewalld::Zones;
 use host_iptables::AcceptChain;
+use ruleset::Ruleset;
+use survey::Survey;
+pub(crate) use survey::has_nat_rules;
 
-/// Ratio of the pause after a check to the check's duration. Limits the time spent checking.
+/// Ratio of the pause after a check to the time that listing the rules took.
 const PAUSE_FACTOR: u32 = 20;
-const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
+/// Maximum pause after a check. It is also the pause after a repeated failure.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// Keeps other firewalls on the host from blocking container traffic.
+/// Keeps other firewalls on the host from blocking the node's traffic.
 pub(crate) struct Coexist {
     names: InstanceNames,
+    /// Empty with the iptables backend, which manages the host's chains itself.
     additions: Vec<AcceptChain>,
     connection: NetfilterConnection,
-    /// The nftables ruleset generation at the last check that needed no changes.
-    generation: Option<u32>,
-    next_check: Option<Instant>,
-    /// Warnings that have already been logged.
-    warned: BTreeSet<String>,
-}
-
-/// The kernel backend that holds the host's iptables rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum IptablesBackend {
-    Nftables,
-    Legacy,
+    /// The nftables ruleset generation and the traffic at the last check that left nothing to do.
+    verified: Option<(u32, Traffic)>,
+    /// firewalld's rules and the traffic when its zones last needed no change.
+    registered: Option<(Ruleset, Traffic)>,
+    zones: Zones,
+    next_check: Instant,
+    /// The findings of the last check, which may not be reported yet.
+    findings: Vec<Finding>,
 }
 
 impl Coexist {
-    pub(crate) fn new(names: &InstanceNames) -> Self {
+    pub(crate) fn new(names: &InstanceNames, backend: FirewallKind) -> Self {
         Self {
             names: names.clone(),
-            additions: host_iptables::accept_chains(names),
+            additions: match backend {
+                FirewallKind::Nftables => host_iptables::accept_chains(names),
+                FirewallKind::Iptables => Vec::new(),
+            },
             connection: NetfilterConnection::default(),
-            generation: None,
-            next_check: None,
-            warned: BTreeSet::new(),
+            verified: None,
+            registered: None,
+            zones: Zones::default(),
+            next_check: Instant::now(),
+            findings: Vec::new(),
         }
     }
 
-    /// Checks the host's other firewalls for the given address families and adds missing accept
-    /// rules. If no rules have changed, this costs one system call and two small file reads.
-    pub(crate) async fn check(&mut self, families: &[Family]) {
-        let begin = Instant::now();
+    /// Calls [`Self::reconcile`] if rules or traffic have changed. Otherwise, this costs one system
+    /// call and two small file reads.
+    pub(crate) async fn check(&mut self, traffic: &Traffic) {
         let now = self.connection.with_socket(nft::generation).ok();
-        let is_known =
-            now.is_some() && now == self.generation && !FAMILIES.into_iter().any(has_legacy);
-        if is_known || self.next_check.is_some_and(|next| begin < next) {
-            return;
-        }
-        let (has_changed, warnings) = self.reconcile(families).await;
-        for message in warnings.difference(&self.warned) {
-            tracing::warn!("{message}");
-        }
-        self.warned = warnings;
-        // After a change, force the next check to verify the result.
-        self.generation = now.filter(|_| !has_changed);
-        self.next_check =
-            Some(Instant::now() + begin.elapsed().min(Duration::from_secs(1)) * PAUSE_FACTOR);
-    }
-
-    /// Removes the engine's rules from the host's iptables chains.
-    pub(crate) async fn clear(&mut self) {
-        (self.generation, self.next_check) = (None, None);
-        self.warned.clear();
-        let (_, left) = self.reconcile(&[]).await;
-        for message in left {
-            tracing::debug!("{message}");
-        }
-    }
-
-    /// Reconciles the accept rules for the `wanted` families. Returns whether any rule changed, and
-    /// warnings about firewalls that may still block traffic.
-    async fn reconcile(&self, wanted: &[Family]) -> (bool, BTreeSet<String>) {
-        let (mut has_changed, mut warnings) = (false, BTreeSet::new());
-        let chains = match nft::list_chains().await {
-            Ok(listing) => foreign_nft::base_chains(&listing),
-            Err(error) => {
-                warnings.insert(error.to_string());
-                Vec::new()
-            }
-        };
-        for (backend, family) in active_backends(&chains) {
-            match self.sync_rules(backend, family, wanted.contains(&family)).await {
-                Ok(changed) => has_changed |= changed,
-                Err(error) => {
-                    let message = "iptables rules may block container traffic";
-                    warnings.insert(format!("{message}: {error}"));
-                }
-            }
-        }
-        let suspects = chains.iter().filter(|chain| {
-            let is_of = |family: &Family| chain.handles_family(*family);
-            wanted.iter().any(is_of) && chain.may_block(&self.names.table())
+        let is_verified = self.verified.as_ref().is_some_and(|(generation, known)| {
+            let is_idle = *traffic == Traffic::default();
+            known == traffic
+                && (is_idle || (Some(*generation) == now && !survey::has_legacy_rules()))
         });
-        for chain in suspects {
-            let table = nft::list_table(&chain.family, &chain.table).await;
-            if !table.is_some_and(|text| foreign_nft::mentions_veths(&text, &self.names)) {
-                warnings.insert(chain.warning(&self.names));
-            }
+        if !is_verified && self.next_check <= Instant::now() {
+            self.reconcile(traffic).await;
         }
-        (has_changed, warnings)
     }
 
-    async fn sync_rules(
+    /// Admits `traffic` where the engine may do so, and withdraws what it admitted for any other.
+    ///
+    /// Findings are reported once two calls in a row agree, because a firewall that is loading its
+    /// rules blocks everything. Returns whether they agreed.
+    pub(crate) async fn reconcile(&mut self, traffic: &Traffic) -> bool {
+        let begin = Instant::now();
+        let generation = self.connection.with_socket(nft::generation).ok();
+        let mut survey = Survey::take().await;
+        let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        let results = [
+            (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
+            (self.sync_firewalld(&survey, traffic).await, "firewalld", "firewall-cmd --state"),
+        ];
+        if results.iter().any(|(result, ..)| matches!(result, Ok(true))) {
+            survey = Survey::take().await;
+        }
+        let mut findings = diagnose(&self.names, traffic, &self.zones, &survey);
+        let has_failed = results.iter().any(|(result, ..)| result.is_err());
+        findings.extend(results.into_iter().filter_map(|(result, name, command)| {
+            let problem = format!("cannot update Shoal's rules in {name}: {}", result.err()?);
+            Some(HostCheck::Firewall.warning(problem, format!("check that `{command}` works")))
+        }));
+        let is_stable = findings.iter().all(|finding| self.findings.contains(finding));
+        if is_stable {
+            shoal_findings::set("host-firewall", findings.clone());
+        }
+        self.findings = findings;
+        self.verified =
+            generation.filter(|_| is_stable && !has_failed).map(|one| (one, traffic.clone()));
+        self.next_check =
+            if has_failed && is_stable { Instant::now() + MAX_PAUSE } else { begin + pause };
+        is_stable
+    }
+
+    /// Reconciles the accept rules in the host's iptables chains. Returns whether any changed.
+    async fn sync_iptables(
         &self,
-        backend: IptablesBackend,
-        family: Family,
-        is_wanted: bool,
+        survey: &Survey,
+        traffic: &Traffic,
     ) -> Result<bool, NetworkError> {
-        let [save, restore] = programs(backend, family);
-        let found = run(save, &["-t", "filter"], "").await?;
-        let change = host_iptables::change(&self.additions, &found, is_wanted);
-        if change.is_empty() {
+        let mut result = Ok(false);
+        for table in &survey.iptables {
+            let family = table.variant.family;
+            let is_wanted = traffic.families.contains(&family);
+            let change = host_iptables::change(&self.additions, &table.listing, is_wanted);
+            if !change.is_empty() {
+                tracing::info!(?family, "updating the accept rules in the host's iptables chains");
+                result = result.and(table.variant.restore(&change).await.map(|()| true));
+            }
+        }
+        result
+    }
+
+    /// Reconciles firewalld's zones. Returns whether any changed.
+    async fn sync_firewalld(
+        &mut self,
+        survey: &Survey,
+        traffic: &Traffic,
+    ) -> Result<bool, NetworkError> {
+        // Each call of `firewall-cmd` takes a few hundred milliseconds, and every container start
+        // changes the generation.
+        let state = survey.firewalld().map(|rules| (rules.clone(), traffic.clone()));
+        if state.is_none() || state == self.registered {
             return Ok(false);
         }
-        run(restore, &["--noflush", iptables::WAIT], &change).await?;
-        tracing::info!(?family, "updated the accept rules in the host's iptables chains");
-        Ok(true)
+        self.registered = None;
+        self.zones = Zones::list().await?;
+        let calls = self.zones.changes(&self.names, traffic);
+        for call in &calls {
+            firewalld::run(&Vec::from_iter(call.iter().map(String::as_str))).await?;
+            tracing::info!("ran firewall-cmd {}", call.join(" "));
+        }
+        self.registered = state.filter(|_| calls.is_empty());
+        Ok(!calls.is_empty())
     }
 }
 
-/// Returns the backends and address families for which the host has an iptables filter table.
-fn active_backends(chains: &[BaseChain]) -> Vec<(IptablesBackend, Family)> {
-    let exists = |family| chains.iter().any(|chain| chain.is_iptables(family));
-    let nftables = FAMILIES.into_iter().filter(|family| exists(*family));
-    let legacy = FAMILIES.into_iter().filter(|family| has_legacy(*family));
-    let nftables = nftables.map(|family| (IptablesBackend::Nftables, family));
-    nftables.chain(legacy.map(|family| (IptablesBackend::Legacy, family))).collect()
-}
-
-/// Returns whether a legacy filter table exists. Reads /proc because running iptables would create
-/// the table.
-fn has_legacy(family: Family) -> bool {
-    let file = match family {
-        Family::V4 => "/proc/thread-self/net/ip_tables_names",
-        Family::V6 => "/proc/thread-self/net/ip6_tables_names",
+/// Returns the findings that would remain if an engine admitted `traffic`. Changes nothing.
+pub(crate) async fn preview(names: &InstanceNames, traffic: &Traffic) -> Vec<Finding> {
+    let mut survey = Survey::take().await;
+    let zones = match survey.firewalld() {
+        Some(_) => Zones::list().await.unwrap_or_default(),
+        None => Zones::default(),
     };
-    let names = fs::read_to_string(file).unwrap_or_default();
-    names.lines().any(|name| name == "filter")
+    for table in &mut survey.nftables {
+        table.chains.retain(|chain| chain.table != "firewalld" || chain.hook == "input");
+    }
+    diagnose(names, traffic, &zones, &survey)
 }
 
-type Program = [&'static str; 2];
-
-/// Returns the save and restore binaries, each as a backend-specific name and a generic fallback
-/// name.
-fn programs(backend: IptablesBackend, family: Family) -> [Program; 2] {
-    match (backend, family) {
-        (IptablesBackend::Nftables, Family::V4) => {
-            [["iptables-nft-save", "iptables-save"], ["iptables-nft-restore", "iptables-restore"]]
-        }
-        (IptablesBackend::Nftables, Family::V6) => [
-            ["ip6tables-nft-save", "ip6tables-save"],
-            ["ip6tables-nft-restore", "ip6tables-restore"],
-        ],
-        (IptablesBackend::Legacy, Family::V4) => [
-            ["iptables-legacy-save", "iptables-save"],
-            ["iptables-legacy-restore", "iptables-restore"],
-        ],
-        (IptablesBackend::Legacy, Family::V6) => [
-            ["ip6tables-legacy-save", "ip6tables-save"],
-            ["ip6tables-legacy-restore", "ip6tables-restore"],
-        ],
-    }
-}
-
-async fn run(program: Program, args: &[&str], input: &str) -> Result<String, NetworkError> {
-    let [first, second] = program;
-    match iptables::run(first, args, input).await {
-        Err(NetworkError::NoProgram { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            iptables::run(second, args, input).await
-        }
-        other => other,
-    }
+fn diagnose(
+    names: &InstanceNames,
+    traffic: &Traffic,
+    zones: &Zones,
+    survey: &Survey,
+) -> Vec<Finding> {
+    Diagnosis { names, traffic, zones, route_to: link::route_to }.findings(survey)
 }

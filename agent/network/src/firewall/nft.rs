@@ -14,6 +14,24 @@ use crate::model::firewall::Family;
 pub(crate) use driver::Nft;
 pub(crate) use generation::generation;
 
+/// The oldest `nft` that is known to parse the ruleset. Version 0.9.8 lacks NAT maps with ports.
+const MIN_VERSION: [u32; 3] = [1, 0, 2];
+
+/// Checks that `nft` can parse the engine's rules.
+pub(super) async fn check_version() -> Result<(), NetworkError> {
+    match outdated_version(&run(&["--version"], "").await?) {
+        Some(version) => Err(NetworkError::OldNft(version.to_owned())),
+        None => Ok(()),
+    }
+}
+
+fn outdated_version(banner: &str) -> Option<&str> {
+    let version = banner.split_whitespace().nth(1)?.strip_prefix('v')?;
+    let parts: Vec<u32> =
+        version.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    (parts[..] < MIN_VERSION[..]).then_some(version)
+}
+
 /// Checks that `nft` is installed and that the kernel supports nftables.
 async fn check() -> Result<(), NetworkError> {
     run(&["list", "tables"], "").await.map(drop)
@@ -34,9 +52,15 @@ pub(crate) async fn list_chains() -> Result<String, NetworkError> {
     run(&["list", "chains"], "").await
 }
 
-/// Lists a foreign table. Returns `None` if it no longer exists.
+/// Lists a foreign table in JSON, without the elements of its named sets. Returns `None` if it no
+/// longer exists.
 pub(crate) async fn list_table(family: &str, table: &str) -> Option<String> {
-    run(&["list", "table", family, table], "").await.ok()
+    run(&["-j", "-t", "list", "table", family, table], "").await.ok()
+}
+
+/// Lists all tables, without the elements of their named sets.
+pub(crate) async fn list_ruleset() -> Result<String, NetworkError> {
+    run(&["-t", "list", "ruleset"], "").await
 }
 
 /// Deletes the table in each address family, if it exists.
@@ -61,4 +85,17 @@ async fn run(args: &[&str], input: &str) -> Result<String, NetworkError> {
 
 fn missing(source: std::io::Error) -> NetworkError {
     NetworkError::NoProgram { program: "nft", package: "nftables", source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognizes_outdated_versions() {
+        assert_eq!(outdated_version("nftables v0.9.8 (E.D.S.)\n"), Some("0.9.8"));
+        for banner in ["nftables v1.0.2 (Lester Gooch)", "nftables v1.0.10", "nftables v1.1", ""] {
+            assert_eq!(outdated_version(banner), None, "{banner}");
+        }
+    }
 }

@@ -164,11 +164,22 @@ pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkErro
 
 /// Returns the source address for packets to `peer`, if `advertised` is not a local address.
 pub(crate) fn address_behind_nat(advertised: Ipv4Addr, peer: Ipv4Addr) -> Option<Ipv4Addr> {
+    let source = source_address(peer)?;
+    (source != advertised && device_of(advertised).ok()?.is_none()).then_some(source)
+}
+
+/// Returns the source address for packets to `destination`, and the interface that has it.
+pub(crate) fn route_to(destination: Ipv4Addr) -> Option<(String, Ipv4Addr)> {
+    let source = source_address(destination)?;
+    Some((device_of(source).ok()??, source))
+}
+
+fn source_address(peer: Ipv4Addr) -> Option<Ipv4Addr> {
     // Connecting a UDP socket looks up the route and sends nothing.
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((peer, 1)).ok()?;
     let IpAddr::V4(source) = socket.local_addr().ok()?.ip() else { return None };
-    (source != advertised && device_of(advertised).ok()?.is_none()).then_some(source)
+    Some(source)
 }
 
 pub(crate) fn errno(error: &rtnetlink::Error) -> Option<i32> {

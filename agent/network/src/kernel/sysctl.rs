@@ -81,7 +81,9 @@ pub(crate) fn enable_forwarding(state: &Path, family: Family) -> Result<bool, Ne
         let line = |path: &PathBuf| format!("{} {}\n", read(path), path.display());
         // Entries are restored in reverse order. `all` must be restored first because it overwrites
         // the others.
-        let before: String = advertised.iter().chain(&own).chain([&all]).map(line).collect();
+        let redirects = (family == Family::V4).then(|| conf.join("all/accept_redirects"));
+        let saved = advertised.iter().chain(&redirects).chain(&own).chain([&all]);
+        let before: String = saved.map(line).collect();
         write(&backup, &before)?;
     }
     // Do this before enabling forwarding, so that no advertised route is lost.
@@ -124,9 +126,45 @@ pub(crate) fn raise_neighbor_limits() -> Result<(), NetworkError> {
     Ok(())
 }
 
+/// Returns whether [`enable_forwarding`] had to change the host's settings.
+pub(crate) fn has_enabled_forwarding(state: &Path, family: Family) -> bool {
+    backup_path(state, family).exists()
+}
+
+/// Returns the host's interfaces, and the pseudo-interfaces `all` and `default`.
+pub(crate) fn devices(family: Family) -> Vec<String> {
+    let entries = fs::read_dir(conf(family)).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// Returns the interfaces that were created after [`enable_forwarding`], sorted.
+pub(crate) fn added_devices(state: &Path, family: Family) -> Vec<String> {
+    let before = read(&backup_path(state, family));
+    let mut added = devices(family);
+    added.retain(|device| !before.contains(&format!("/{device}/forwarding")));
+    added.sort();
+    added
+}
+
 /// Restores the forwarding settings saved by [`enable_forwarding`].
-pub(crate) fn restore_forwarding(state: &Path) -> Result<(), NetworkError> {
-    restore(&backup_path(state, Family::V6)).and(restore(&backup_path(state, Family::V4)))
+pub(crate) fn restore_forwarding(state: &Path, family: Family) -> Result<(), NetworkError> {
+    restore(&backup_path(state, family))
+}
+
+/// Deletes the settings saved by [`enable_forwarding`], which makes the current settings the host's.
+pub(crate) fn discard_backups(state: &Path) -> Result<(), NetworkError> {
+    let backups = [Family::V4, Family::V6].map(|family| backup_path(state, family));
+    let mut existing = backups.iter().filter(|backup| backup.exists());
+    existing.try_for_each(|backup| fs::remove_file(backup).map_err(NetworkError::io(backup)))
+}
+
+/// Returns the `accept_ra` settings of [`enable_forwarding`] that are back at their old value. An
+/// interface on which the operator has turned advertisements off is left alone.
+pub(crate) fn reverted_accept_ra(state: &Path) -> Settings {
+    let before = read(&backup_path(state, Family::V6));
+    let paths = before.lines().filter_map(|line| line.strip_prefix("1 ")).map(PathBuf::from);
+    let reverted = paths.filter(|path| path.ends_with("accept_ra") && read(path) == "1");
+    Settings(reverted.map(|path| (path, "2")).collect())
 }
 
 fn backup_path(state: &Path, family: Family) -> PathBuf {
@@ -166,39 +204,64 @@ pub(crate) fn enable_ipv6(device: &str) -> Result<(), NetworkError> {
     write(&conf.join(device).join("disable_ipv6"), "0")
 }
 
-/// Configures the VXLAN interface, which must accept any source address because peers forward
-/// external clients.
-pub(crate) fn set_up_overlay(name: &str) -> Result<(), NetworkError> {
-    let conf = Path::new("/proc/sys/net/ipv4/conf");
-    let all = fs::read_to_string(conf.join("all/rp_filter")).unwrap_or_default();
-    // The kernel uses the higher of the two values, so loose mode is the weakest available if `all`
-    // is set.
-    let check = if all.trim() == "0" { "0" } else { "2" };
-    for (key, value) in [("rp_filter", check), ("send_redirects", "0"), ("forwarding", "1")] {
-        write(&conf.join(name).join(key), value)?;
-    }
-    let v6 = Path::new(IPV6).join(name);
-    if !v6.exists() {
-        return Ok(());
-    }
-    let no = [("disable_ipv6", "0"), ("accept_ra", "0"), ("accept_redirects", "0")];
-    no.iter().try_for_each(|(key, value)| write(&v6.join(key), value))
-}
+/// Sysctl files and their required values.
+#[must_use]
+pub(crate) struct Settings(Vec<(PathBuf, &'static str)>);
 
-/// Configures the host end of a veth pair: proxy ARP without delay, strict reverse path filtering,
-/// and no ICMP redirects.
-pub(crate) fn set_up_veth(name: &str) -> Result<(), NetworkError> {
-    let conf = Path::new("/proc/sys/net/ipv4/conf").join(name);
-    for (key, value) in
-        [("proxy_arp", "1"), ("rp_filter", "1"), ("send_redirects", "0"), ("forwarding", "1")]
-    {
-        write(&conf.join(key), value)?;
+impl Settings {
+    /// Returns the settings of the VXLAN interface, which must accept any source address because
+    /// peers forward external clients.
+    pub(crate) fn of_overlay(name: &str) -> Self {
+        // The kernel uses the higher of the two values, so loose mode is the weakest available if
+        // `all` is set.
+        let check = if read(&conf(Family::V4).join("all/rp_filter")) == "0" { "0" } else { "2" };
+        Self::of_device(
+            name,
+            &[("ipv4/conf", "rp_filter", check), ("ipv6/conf", "disable_ipv6", "0")],
+        )
     }
-    write(&Path::new("/proc/sys/net/ipv4/neigh").join(name).join("proxy_delay"), "0")?;
-    // Never accept a container as the host's router.
-    let v6 = Path::new(IPV6).join(name);
-    if !v6.exists() {
-        return Ok(());
+
+    /// Returns the settings of the host end of a veth pair: proxy ARP without delay, and strict
+    /// reverse path filtering.
+    pub(crate) fn of_veth(name: &str) -> Self {
+        let specific = [
+            ("ipv4/conf", "proxy_arp", "1"),
+            ("ipv4/conf", "rp_filter", "1"),
+            ("ipv4/neigh", "proxy_delay", "0"),
+        ];
+        Self::of_device(name, &specific)
     }
-    ["accept_ra", "accept_redirects"].iter().try_for_each(|key| write(&v6.join(key), "0"))
+
+    fn of_device(name: &str, specific: &[(&'static str, &'static str, &'static str)]) -> Self {
+        let shared = [
+            ("ipv4/conf", "send_redirects", "0"),
+            ("ipv4/conf", "forwarding", "1"),
+            // Never accept a container or a peer as the host's router.
+            ("ipv6/conf", "accept_ra", "0"),
+            ("ipv6/conf", "accept_redirects", "0"),
+        ];
+        let has_ipv6 = Path::new(IPV6).join(name).exists();
+        let all = specific.iter().chain(&shared).filter(|one| has_ipv6 || one.0 != "ipv6/conf");
+        let path =
+            |dir: &str, key: &str| PathBuf::from(format!("/proc/sys/net/{dir}/{name}/{key}"));
+        Self(all.map(|(dir, key, value)| (path(dir, key), *value)).collect())
+    }
+
+    /// Writes all values.
+    pub(crate) fn apply(&self) -> Result<(), NetworkError> {
+        self.0.iter().try_for_each(|(path, value)| write(path, value))
+    }
+
+    /// Writes the values that differ, and returns their files. The interface may be gone.
+    pub(crate) fn repair(self) -> Result<Vec<PathBuf>, NetworkError> {
+        let mut repaired = Vec::new();
+        for (path, value) in self.0.into_iter().filter(|(path, value)| read(path) != *value) {
+            match write(&path, value) {
+                Ok(()) => repaired.push(path),
+                Err(error) if path.exists() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(repaired)
+    }
 }

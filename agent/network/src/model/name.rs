@@ -16,6 +16,11 @@ impl InstanceNames {
         Self { instance: instance.to_owned(), tag }
     }
 
+    /// Returns the number that distinguishes this instance's interfaces. It is 0 by default.
+    pub(crate) fn number(&self) -> u8 {
+        u8::from_str_radix(&self.tag, 16).unwrap_or_default()
+    }
+
     /// Returns the name of the nftables table.
     pub(crate) fn table(&self) -> String {
         match self.instance.as_str() {

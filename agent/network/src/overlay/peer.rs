@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags};
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use rtnetlink::{Handle, IpVersion, NeighbourAddRequest, RouteMessageBuilder};
 
 use super::route_check::RoutingEntry;
@@ -25,7 +25,9 @@ const RULE_PRIORITY: u32 = 5200;
 /// the cluster.
 const SKIP_PRIORITY: u32 = RULE_PRIORITY - 1;
 /// Priority at which unmarked packets resume with the host's rules.
-const RESUME_PRIORITY: u32 = RULE_PRIORITY + 99;
+const RESUME_PRIORITY: u32 = RULE_PRIORITY + 1;
+/// The same priority in version 0.1, which skipped other programs' rules, such as Tailscale's.
+const OLD_RESUME_PRIORITY: u32 = RULE_PRIORITY + 99;
 
 /// Adds a peer's FDB entry and IPv4 neighbor entry.
 pub(super) async fn add_peer(
@@ -143,6 +145,8 @@ pub(super) async fn add_skip_rules(
     netlink: &Handle,
     version: &IpVersion,
 ) -> Result<(), NetworkError> {
+    let is_old = |rule: &RuleMessage| is_skip_rule(rule, OLD_RESUME_PRIORITY);
+    remove_matching(netlink, version.clone(), is_old).await?;
     let resume = netlink.rule().add().priority(RESUME_PRIORITY).action(RuleAction::Nop);
     let mut skip = netlink.rule().add().fw_mark(MARK).priority(SKIP_PRIORITY);
     let message = skip.message_mut();
@@ -168,14 +172,37 @@ pub(super) async fn add_skip_rules(
 /// Deletes the rules from [`add_skip_rules`] and [`add_return_route`], which every packet on the
 /// host traverses.
 pub(super) async fn remove_rules(netlink: &Handle) -> Result<(), NetworkError> {
+    let is_own = |rule: &RuleMessage| {
+        has_own_mark(rule)
+            || [RESUME_PRIORITY, OLD_RESUME_PRIORITY].iter().any(|at| is_skip_rule(rule, *at))
+    };
+    remove_matching(netlink, IpVersion::V4, is_own).await?;
+    remove_matching(netlink, IpVersion::V6, is_own).await
+}
+
+fn has_own_mark(rule: &RuleMessage) -> bool {
+    let mut attributes = rule.attributes.iter();
+    attributes.any(|one| matches!(one, RuleAttribute::FwMark(mark) if mark & MARK_MASK == MARK))
+}
+
+/// Returns whether the rule is either end of a skip to the priority `resume`.
+fn is_skip_rule(rule: &RuleMessage, resume: u32) -> bool {
+    match rule.header.action {
+        RuleAction::Nop => rule.attributes.contains(&RuleAttribute::Priority(resume)),
+        _ => has_own_mark(rule) && rule.attributes.contains(&RuleAttribute::Goto(resume)),
+    }
+}
+
+async fn remove_matching(
+    netlink: &Handle,
+    version: IpVersion,
+    is_obsolete: fn(&RuleMessage) -> bool,
+) -> Result<(), NetworkError> {
     let what = || NetworkError::netlink("delete a routing rule");
-    let own = [SKIP_PRIORITY, RULE_PRIORITY, RESUME_PRIORITY].map(RuleAttribute::Priority);
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let mut list = netlink.rule().get(version).execute();
-        while let Some(message) = list.try_next().await.map_err(what())? {
-            if own.iter().any(|priority| message.attributes.contains(priority)) {
-                netlink.rule().del(message).execute().await.map_err(what())?;
-            }
+    let mut list = netlink.rule().get(version).execute();
+    while let Some(rule) = list.try_next().await.map_err(what())? {
+        if is_obsolete(&rule) {
+            netlink.rule().del(rule).execute().await.map_err(what())?;
         }
     }
     Ok(())

@@ -13,6 +13,7 @@ mod host_protection;
 mod icmp6;
 mod lan;
 mod load_balancing;
+mod other_programs;
 mod port_shadowing;
 mod published_ports;
 mod spoofed_frames;
@@ -71,6 +72,9 @@ const TESTS: &[(&str, fn())] = named![
     port_shadowing::host_flow_is_not_remapped_to_published_port,
     port_shadowing::colliding_host_flows_use_ephemeral_ports,
     host_protection::remove_all_restores_host_settings,
+    other_programs::changed_sysctls_are_repaired,
+    other_programs::removal_leaves_forwarding_to_later_users,
+    other_programs::foreign_routing_rules_apply_and_remain,
     published_ports::host_process_keeps_its_bound_port,
     published_ports::desired_state_cannot_take_a_held_port,
     published_ports::rebound_port_is_reachable_immediately,

@@ -27,7 +27,9 @@ pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<Exit
         _ => print(&checked)?,
     }
     let code = all_nodes::report(&checked.node_errors);
-    let is_healthy = checked.paths.iter().all(|path| path.state() == NetworkPathState::Ok);
+    output::warnings(&checked.firewall_errors);
+    let is_healthy = checked.firewall_errors.is_empty()
+        && checked.paths.iter().all(|path| path.state() == NetworkPathState::Ok);
     Ok(if is_healthy { code } else { ExitCode::FAILURE })
 }
 

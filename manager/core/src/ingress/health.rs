@@ -7,6 +7,7 @@ use std::sync::Arc;
 use shoal_proto::Feature;
 use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
 
+use crate::host_firewall;
 use crate::store::{Node, Service, Store, Task, cluster_protocol};
 use crate::text::MAX_TEXT_LEN;
 
@@ -20,7 +21,7 @@ pub(crate) fn sanitize(routes: &[FailingRoute]) -> Vec<FailingRoute> {
 }
 
 /// Why a route's requests fail.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Failure {
     pub(crate) kind: RouteFailure,
     pub(crate) reason: String,
@@ -52,6 +53,16 @@ pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &Ht
     Feature::OutcomeAlerts.is_in(cluster_protocol(store))
         && route.target_port().is_some()
         && ready_tasks(store, service).any(is_pending)
+}
+
+/// Returns a failure if no client can reach the ingress on the TCP port.
+pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
+    host_firewall::is_blocked_everywhere(store, &format!("{port}/tcp")).then(|| Failure {
+        kind: RouteFailure::Blocked,
+        reason: format!("the firewall of every node blocks port {port}"),
+        next_step: "`ctl node check` prints the command that opens it.".to_owned(),
+        is_recent: true,
+    })
 }
 
 /// The most significant report about each route, by host and path.
@@ -86,7 +97,9 @@ impl<'a> Reports<'a> {
         let (report, node) = self.routes.get(&(&*route.host, &*route.path))?;
         let logs = format!("`ctl service logs {name}`");
         let (reason, next_step) = match report.failure() {
-            RouteFailure::Unspecified | RouteFailure::ConnectionRefused => return None,
+            RouteFailure::Unspecified | RouteFailure::ConnectionRefused | RouteFailure::Blocked => {
+                return None;
+            }
             RouteFailure::TlsBackend => (
                 format!("port {port} expects TLS, but the ingress sends plain HTTP"),
                 "Route to the application's HTTP port, or turn off its own TLS.".to_owned(),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_core::host_firewall;
 use shoal_core::network_path::{self, MAX_PROBED_PEERS};
 use shoal_proto::v1::{CheckNetworkRequest, CheckNetworkResponse};
 use shoal_rpc::client::ALL_NODES;
@@ -35,6 +36,9 @@ impl Call {
         let all = self.select_in(&store, ALL_NODES)?;
         let node_errors = self.gather(all, PROBE_TIMEOUT, request, merge).await?;
         paths.sort_by_cached_key(|path| (path.source_name.clone(), path.target_name.clone()));
-        Ok(CheckNetworkResponse { paths, node_errors })
+        let nodes = store.nodes().filter(|node| focus.is_none_or(|id| id == node.id));
+        let firewall_errors =
+            nodes.flat_map(|node| host_firewall::container_errors(node)).collect();
+        Ok(CheckNetworkResponse { paths, node_errors, firewall_errors })
     }
 }

@@ -54,7 +54,7 @@ export function NetworkCheck() {
   );
   return (
     <>
-      <Notices tone="bad" messages={[error]} />
+      <Notices tone="bad" messages={[error, ...(result?.firewallErrors ?? [])]} />
       <MissingNodes errors={result?.nodeErrors ?? []} />
       <Card
         title="Paths between nodes"

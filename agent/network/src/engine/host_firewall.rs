@@ -1,0 +1,147 @@
+//! Tracks the traffic that the node needs, and passes it to the host's other firewalls.
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use shoal_proto::net::WIREGUARD_PORT;
+
+use super::Engine;
+use super::persisted_state::Persisted;
+use crate::model::desired::{Desired, PortMode, Protocol};
+use crate::model::firewall::{Family, FirewallModel, Frontend, HostState};
+use crate::model::traffic::{Listener, Purpose, Traffic};
+use crate::overlay;
+
+/// The parts of the node's [`Traffic`], which change independently.
+pub(super) struct TrafficSources {
+    /// The traffic of the applied state. `None` before the first apply and after a removal.
+    applied: Option<Traffic>,
+    agent: Vec<Listener>,
+    /// Saved because the ingress keeps serving while a restarted agent waits for a manager.
+    http_ports: Persisted<Vec<u16>>,
+}
+
+impl TrafficSources {
+    pub(super) fn open(state_dir: &Path) -> Self {
+        let http_ports = Persisted::open(state_dir.join("http-ports"));
+        Self { applied: None, agent: Vec::new(), http_ports }
+    }
+}
+
+impl Engine {
+    /// Declares the agent's TCP listeners, so that a firewall that blocks them is reported.
+    pub fn set_agent_ports(&self, cluster: SocketAddr, optional: &[Option<SocketAddr>]) {
+        let optional = optional.iter().flatten().map(|address| (Purpose::Agent, *address));
+        let all = optional.chain([(Purpose::Cluster, cluster)]).filter(|(_, one)| one.port() != 0);
+        let listeners = all.map(|(purpose, socket)| Listener {
+            address: Some(socket.ip()).filter(|address| !address.is_unspecified()),
+            ..Listener::new(purpose, Protocol::Tcp, socket.port())
+        });
+        self.shared.traffic.lock().agent = listeners.collect();
+    }
+
+    /// Declares the ports that the HTTP ingress has bound. They are opened in firewalld, and
+    /// reported if another firewall blocks them.
+    pub fn set_http_ports(&self, ports: Vec<u16>) {
+        self.shared.traffic.lock().http_ports.set(ports);
+    }
+
+    /// Updates the findings about the host's other firewalls now.
+    pub async fn recheck_firewall(&self) {
+        let mut coexist = self.shared.coexist.lock().await;
+        if let Some(traffic) = self.traffic()
+            && !coexist.reconcile(&traffic).await
+        {
+            coexist.reconcile(&traffic).await;
+        }
+    }
+
+    /// Reacts to changes of the host's other firewalls and of the node's traffic.
+    pub(super) async fn check_host_firewall(&self) {
+        // Lock first, so that outdated traffic cannot bring back rules that were just removed.
+        let mut coexist = self.shared.coexist.lock().await;
+        if let Some(traffic) = self.traffic() {
+            coexist.check(&traffic).await;
+        }
+    }
+
+    /// Records the traffic of the applied state. Waits for the other firewalls only if the address
+    /// families change, so that the first container has a network when it starts.
+    pub(super) async fn admit(&self, traffic: Traffic) {
+        let families = traffic.families.clone();
+        let before = self.shared.traffic.lock().applied.replace(traffic);
+        if before.is_none_or(|before| before.families != families) {
+            let mut coexist = self.shared.coexist.lock().await;
+            coexist.reconcile(&self.traffic().unwrap_or_default()).await;
+        }
+    }
+
+    /// Removes everything that the engine has added to other firewalls.
+    pub(super) async fn withdraw(&self) {
+        self.set_http_ports(Vec::new());
+        self.shared.traffic.lock().applied = None;
+        let mut coexist = self.shared.coexist.lock().await;
+        if !coexist.reconcile(&Traffic::default()).await {
+            coexist.reconcile(&Traffic::default()).await;
+        }
+    }
+
+    fn traffic(&self) -> Option<Traffic> {
+        let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|one| one.is_ipv6());
+        let sources = self.shared.traffic.lock();
+        let mut traffic = sources.applied.clone()?;
+        let http = sources.http_ports.get().iter();
+        traffic
+            .listeners
+            .extend(http.map(|port| Listener::new(Purpose::Http, Protocol::Tcp, *port)));
+        traffic.listeners.extend(&sources.agent);
+        let has_peers = !traffic.peers.is_empty();
+        traffic.listeners.retain(|one| {
+            (has_peers || !one.is_for_peers())
+                && one.address.is_none_or(|at| !at.is_loopback() && (has_ipv6 || at.is_ipv4()))
+        });
+        Some(traffic)
+    }
+}
+
+/// Returns the traffic of a desired state.
+pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel], host: &HostState) -> Traffic {
+    let families = |is_included: fn(&FirewallModel) -> bool| -> Vec<Family> {
+        views.iter().filter(|view| is_included(view)).map(|view| view.family).collect()
+    };
+    let overlay = match desired.is_encrypted() {
+        true => Listener::new(Purpose::Cluster, Protocol::Udp, WIREGUARD_PORT),
+        false => Listener::new(Purpose::Vxlan, Protocol::Udp, overlay::PORT),
+    };
+    Traffic {
+        families: families(FirewallModel::is_in_use),
+        published: families(|view| {
+            view.balancers.iter().any(|one| matches!(one.frontend, Frontend::Port { .. }))
+        }),
+        peers: desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied()).collect(),
+        listeners: proxied_ports(desired, host).into_iter().chain([overlay]).collect(),
+    }
+}
+
+/// Returns the published ports whose remote clients the proxy serves: all clients with the PROXY
+/// protocol, and otherwise those that use IPv6. A port that another process holds is left out.
+fn proxied_ports(desired: &Desired, host: &HostState) -> Vec<Listener> {
+    let mut listeners = Vec::new();
+    for service in &desired.services {
+        let is_local = service.endpoints.iter().any(|one| one.is_published_locally());
+        for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
+            let address = match port.host_ip {
+                _ if port.mode == PortMode::Host && !is_local => continue,
+                address if port.proxy_protocol => address,
+                Some(address) if address.is_ipv4() => continue,
+                address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
+            };
+            let unheld = host.unheld_ports.get(&service.id).into_iter().flatten();
+            let holes = unheld.filter(|(of, _)| of == port).map(|(_, part)| *part);
+            let (purpose, protocol) = (Purpose::Published, port.protocol);
+            let parts = port.host_range().without(holes).into_iter();
+            listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
+        }
+    }
+    listeners
+}

@@ -1,0 +1,87 @@
+//! Repairs external changes to the engine's sysctls. udev applies sysctl.d(5) to each new interface,
+//! usually after the engine has configured it, and `sysctl --system` does so to all interfaces.
+
+use std::io;
+use std::time::Duration;
+
+use shoal_findings::HostCheck;
+use tokio::time::Instant;
+
+use super::{Applied, Engine, Shared};
+use crate::error::NetworkError;
+use crate::kernel::route_events::RouteEvents;
+use crate::kernel::sysctl::{self, Settings};
+use crate::model::firewall::Family;
+
+/// Ratio of the pause after a check to its duration, which grows with the number of containers.
+const PAUSE_FACTOR: u32 = 100;
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// Minimum interval between checks without an event. The kernel announces changes of `forwarding`,
+/// `rp_filter` and `proxy_arp`, but not of the other sysctls.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Ratio of the interval between checks without an event to the pause.
+const POLL_FACTOR: u32 = 10;
+
+/// The times at which the sysctls are checked.
+pub(super) struct SysctlSchedule {
+    events: RouteEvents,
+    earliest: Instant,
+    latest: Instant,
+}
+
+impl SysctlSchedule {
+    pub(super) fn new() -> io::Result<Self> {
+        let now = Instant::now();
+        Ok(Self { events: RouteEvents::subscribe()?, earliest: now, latest: now })
+    }
+}
+
+impl Engine {
+    /// Repairs the sysctls if a check is due.
+    pub(super) fn repair_sysctls(&self, applied: &mut Applied) {
+        let (schedule, begin) = (&mut applied.sysctls, Instant::now());
+        let is_due =
+            schedule.earliest <= begin && (schedule.events.take() || schedule.latest <= begin);
+        if !is_due || applied.desired.is_none() {
+            return;
+        }
+        raise_neighbor_limits();
+        let finding = self.repair_interfaces().err().map(|error| {
+            let problem = format!("cannot restore a sysctl that containers need: {error}");
+            HostCheck::Network.error(problem, "make /proc/sys/net writable for the agent")
+        });
+        shoal_findings::set("interface-sysctls", finding);
+        let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
+        schedule.earliest = begin + pause;
+        schedule.latest = begin + POLL_INTERVAL.max(pause * POLL_FACTOR);
+    }
+
+    fn repair_interfaces(&self) -> Result<(), NetworkError> {
+        let Shared { names, config, .. } = &*self.shared;
+        let mut repaired = Vec::new();
+        for device in sysctl::devices(Family::V4) {
+            if device == names.overlay() {
+                repaired.extend(Settings::of_overlay(&device).repair()?);
+            } else if names.is_veth(&device) {
+                // Not logged, because udev causes this for every container on most hosts.
+                Settings::of_veth(&device).repair()?;
+            }
+        }
+        repaired.extend(sysctl::reverted_accept_ra(&config.state_dir).repair()?);
+        if !repaired.is_empty() {
+            tracing::info!(?repaired, "restored sysctls that were changed externally");
+        }
+        Ok(())
+    }
+}
+
+/// Raises the limits of the neighbor table, and reports a failure as a finding.
+pub(super) fn raise_neighbor_limits() {
+    let finding = sysctl::raise_neighbor_limits().err().map(|error| {
+        HostCheck::Network.note(
+            format!("the neighbor table may overflow with many containers: {error}"),
+            "make /proc/sys/net writable for the agent",
+        )
+    });
+    shoal_findings::set("neighbor-limits", finding);
+}

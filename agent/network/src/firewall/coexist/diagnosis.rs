@@ -1,0 +1,263 @@
+//! Finds the traffic that other firewalls block, and the commands that allow it.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use shoal_findings::{Finding, HostCheck};
+
+use super::firewalld::{self, Zones};
+use super::nft_parser::BaseChain;
+use super::ruleset::{Packet, Ruleset};
+use super::survey::Survey;
+use crate::model::desired::Protocol;
+use crate::model::firewall::Family;
+use crate::model::name::InstanceNames;
+use crate::model::traffic::{Listener, Purpose, Traffic};
+
+/// An address from RFC 5737 that stands for a client on the Internet.
+const EXTERNAL_CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 213);
+/// Maximum number of peers whose access is checked.
+const MAX_PEERS: usize = 256;
+/// Maximum number of ports in a finding, so that its command is not truncated.
+const MAX_PORTS: usize = 8;
+
+/// The interface and the local address through which the host reaches a destination.
+pub(super) type Route = (String, Ipv4Addr);
+
+/// The inputs for judging the host's firewalls.
+pub(super) struct Diagnosis<'a> {
+    pub(super) names: &'a InstanceNames,
+    pub(super) traffic: &'a Traffic,
+    pub(super) zones: &'a Zones,
+    pub(super) route_to: fn(Ipv4Addr) -> Option<Route>,
+}
+
+/// The program with which the operator changes a chain.
+#[derive(Clone, Copy)]
+enum Tool<'a> {
+    Firewalld,
+    Ufw,
+    Iptables(&'static str),
+    Nft(&'a BaseChain),
+}
+
+impl Tool<'_> {
+    fn name(self) -> String {
+        match self {
+            Self::Firewalld => "firewalld".to_owned(),
+            Self::Ufw => "ufw".to_owned(),
+            Self::Iptables(program) => program.to_owned(),
+            Self::Nft(BaseChain { family, table, name, .. }) => {
+                format!("chain {name} of the nftables table {family} {table}")
+            }
+        }
+    }
+}
+
+impl Diagnosis<'_> {
+    pub(super) fn findings(&self, survey: &Survey) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        // Container traffic passes iptables through the engine's own chains.
+        for table in survey.iptables.iter().filter(|table| table.variant.family == Family::V4) {
+            let tool = match table.variant.is_legacy {
+                _ if table.is_firewalld() => Tool::Firewalld,
+                _ if table
+                    .rules
+                    .0
+                    .get("ufw-before-input")
+                    .is_some_and(|one| !one.rules.is_empty()) =>
+                {
+                    Tool::Ufw
+                }
+                true => Tool::Iptables("iptables-legacy"),
+                false => Tool::Iptables("iptables"),
+            };
+            findings.extend(self.closed_ports(tool, &table.rules, "INPUT"));
+        }
+        for table in &survey.nftables {
+            for chain in &table.chains {
+                let tool =
+                    if chain.table == "firewalld" { Tool::Firewalld } else { Tool::Nft(chain) };
+                let is_seen = |family: &&Family| {
+                    chain.family == "inet" || chain.family == family.expand("FAMILY")
+                };
+                let mut families = self.traffic.families.iter().filter(is_seen);
+                findings.extend(
+                    families.find_map(|family| self.containers(tool, &table.rules, chain, *family)),
+                );
+                if chain.hook == "input" && chain.family != "ip6" {
+                    findings.extend(self.closed_ports(tool, &table.rules, &chain.name));
+                }
+            }
+        }
+        if self.traffic.published.contains(&Family::V6)
+            && !self.traffic.peers.is_empty()
+            && survey.firewalld().is_some_and(Ruleset::has_strict_rp_filter)
+        {
+            findings.push(HostCheck::Firewall.warning(
+                "firewalld drops IPv6 clients that reach a published port through another node",
+                "set IPv6_rpfilter=loose (or no, before firewalld 2.2) in \
+                 /etc/firewalld/firewalld.conf, and run `firewall-cmd --reload`",
+            ));
+        }
+        findings
+    }
+
+    /// Returns a finding if the chain drops traffic from or to containers.
+    fn containers(
+        &self,
+        tool: Tool<'_>,
+        rules: &Ruleset,
+        chain: &BaseChain,
+        family: Family,
+    ) -> Option<Finding> {
+        let (veths, overlay) = (self.names.veths(), self.names.overlay());
+        let uplink = (self.route_to)(EXTERNAL_CLIENT).map(|(device, _)| device).unwrap_or_default();
+        let drops = |from: &str, to: &str, protocol: Protocol, states: &[&str]| {
+            let (input_device, output_device) = (Some(from), Some(to));
+            // DNS queries are the only packets for the host itself.
+            let port = to.is_empty().then_some(crate::model::DNS_PORT);
+            let packet = Packet {
+                family,
+                input_device,
+                output_device,
+                protocol,
+                port,
+                states,
+                ..Packet::ANY
+            };
+            rules.drops(&chain.name, &packet)
+        };
+        let mut paths = vec![(&veths, &veths), (&veths, &uplink)];
+        if !self.traffic.peers.is_empty() {
+            paths.extend([(&veths, &overlay), (&overlay, &veths)]);
+        }
+        let accept = |key: &str| [&veths, &overlay].map(|device| format!("{key} \"{device}\""));
+        let mut missing = [accept("iifname"), accept("oifname")].concat();
+        let trust =
+            firewalld::interfaces(self.names).map(|one| format!("--change-interface={one}"));
+        let mut firewalld_fix = firewall_cmd(&format!("--zone=trusted {}", trust.join(" ")));
+        let blocked = if chain.hook == "input" {
+            missing = vec![format!("iifname \"{veths}\" ct status dnat")];
+            drops(&veths, "", Protocol::Udp, &["new", "dnat"])
+                .then_some("the DNS queries of containers")?
+        } else if paths
+            .into_iter()
+            .any(|(from, to)| !to.is_empty() && drops(from, to, Protocol::Tcp, &["new"]))
+        {
+            "the traffic of containers"
+        } else {
+            firewalld_fix = "set StrictForwardPorts=no in /etc/firewalld/firewalld.conf, and run `firewall-cmd --reload`".to_owned();
+            let is_used = self.traffic.published.contains(&family);
+            (is_used && drops(&uplink, &veths, Protocol::Tcp, &["new", "dnat"]))
+                .then_some("all published ports")?
+        };
+        let fix = if matches!(tool, Tool::Firewalld) { firewalld_fix } else { nft(chain, missing) };
+        Some(HostCheck::Firewall.error(format!("{} blocks {blocked}", tool.name()), fix))
+    }
+
+    /// Returns one finding for each purpose whose IPv4 ports the input chain blocks.
+    fn closed_ports(&self, tool: Tool<'_>, rules: &Ruleset, chain: &str) -> Vec<Finding> {
+        let mut closed: BTreeMap<(&str, String), Vec<&Listener>> = BTreeMap::new();
+        for listener in &self.traffic.listeners {
+            let user = match listener.purpose {
+                Purpose::Cluster | Purpose::Vxlan => "other nodes need",
+                Purpose::Http => "the HTTP ingress needs",
+                Purpose::Published => "a service publishes with the PROXY protocol",
+                Purpose::Agent => "the agent listens on",
+            };
+            if let Some(device) = self.blocked_device(rules, chain, listener) {
+                closed.entry((user, device)).or_default().push(listener);
+            }
+        }
+        let mut findings = Vec::new();
+        for ((user, device), mut listeners) in closed {
+            listeners.truncate(MAX_PORTS);
+            let blocked_ports: Vec<String> = listeners.iter().map(ToString::to_string).collect();
+            let problem =
+                format!("{} blocks {}, which {user}", tool.name(), blocked_ports.join(", "));
+            let fix = self.open_command(tool, &device, &listeners);
+            let finding = match listeners[0].purpose {
+                Purpose::Agent => HostCheck::Firewall.warning(problem, fix),
+                _ => HostCheck::Firewall.error(problem, fix),
+            };
+            findings.push(Finding { blocked_ports, ..finding });
+        }
+        findings
+    }
+
+    /// Returns the interface on which the listener's clients arrive, if the chain drops them.
+    fn blocked_device(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<String> {
+        let toward = match listener.address {
+            _ if listener.is_for_peers() => *self.traffic.peers.first()?,
+            Some(IpAddr::V6(_)) => return None,
+            Some(IpAddr::V4(address)) if !address.is_unspecified() => address,
+            _ => EXTERNAL_CLIENT,
+        };
+        let route =
+            (self.route_to)(toward).or_else(|| (self.route_to)(*self.traffic.peers.first()?));
+        let (device, local) = route.unwrap_or((String::new(), EXTERNAL_CLIENT));
+        let from = |source: Ipv4Addr| Packet {
+            input_device: Some(&device),
+            source: Some(source.into()),
+            destination: Some(local.into()),
+            protocol: listener.protocol,
+            port: Some(listener.ports.first),
+            states: if listener.purpose == Purpose::Vxlan { &["untracked"] } else { &["new"] },
+            ..Packet::ANY
+        };
+        let is_blocked = match listener.is_for_peers() {
+            true => self
+                .traffic
+                .peers
+                .iter()
+                .take(MAX_PEERS)
+                .any(|peer| rules.drops(chain, &from(*peer))),
+            // The operator may restrict a port to the LAN or to certain clients.
+            false => rules.drops(chain, &from(local)) && !rules.opens_port(chain, &from(local)),
+        };
+        is_blocked.then_some(device)
+    }
+
+    fn open_command(&self, tool: Tool<'_>, device: &str, listeners: &[&Listener]) -> String {
+        let each = |format: &dyn Fn(&Listener) -> String| -> Vec<String> {
+            listeners.iter().map(|one| format(one)).collect()
+        };
+        match tool {
+            Tool::Firewalld => {
+                let zone = self.zones.of_interface(device).map(|zone| format!("--zone={zone} "));
+                let ports = each(&|one| format!("--add-port={one}")).join(" ");
+                firewall_cmd(&(zone.unwrap_or_default() + &ports))
+            }
+            Tool::Ufw => {
+                let commands =
+                    each(&|one| format!("ufw allow {}/{}", one.ports.iptables(), one.protocol));
+                format!("run `{}`", commands.join(" && "))
+            }
+            Tool::Iptables(program) => {
+                let commands = each(&|Listener { protocol, ports, .. }| {
+                    format!(
+                        "{program} -I INPUT -p {protocol} --dport {} -j ACCEPT",
+                        ports.iptables()
+                    )
+                });
+                format!("run `{}`, and add the same to the saved rules", commands.join(" && "))
+            }
+            Tool::Nft(chain) => {
+                nft(chain, each(&|one| format!("{} dport {}", one.protocol, one.ports)))
+            }
+        }
+    }
+}
+
+/// Returns a fix that changes both configurations, because a reload would discard runtime rules.
+fn firewall_cmd(options: &str) -> String {
+    format!("run `firewall-cmd {options} && firewall-cmd --permanent {options}`")
+}
+
+/// Returns a fix that inserts an accept rule for each match.
+fn nft(BaseChain { family, table, name, .. }: &BaseChain, matches: Vec<String>) -> String {
+    let rules =
+        matches.iter().map(|one| format!("insert rule {family} {table} {name} {one} accept"));
+    format!("run `nft '{}'`, and add the same to the saved rules", Vec::from_iter(rules).join("; "))
+}

@@ -1,0 +1,138 @@
+//! Parses the listings of `nft`. The JSON format is described in libnftables-json(5).
+
+use serde_json::Value;
+
+use super::ruleset::{Condition, Field, Rule, Ruleset, Verdict};
+
+/// A chain that is attached to a netfilter hook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BaseChain {
+    pub(super) family: String,
+    pub(super) table: String,
+    pub(super) name: String,
+    pub(super) hook: String,
+}
+
+/// Parses the base chains of the type `filter` from the output of `nft list chains`.
+pub(super) fn base_chains(listing: &str) -> Vec<BaseChain> {
+    let (mut found, mut table, mut name) = (Vec::new(), ("", ""), "");
+    for line in listing.lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        match words[..] {
+            ["table", family, of, ..] => table = (family, of),
+            ["chain", of, ..] => name = of,
+            ["type", "filter", "hook", hook, ..] => found.push(BaseChain {
+                family: table.0.to_owned(),
+                table: table.1.to_owned(),
+                name: name.to_owned(),
+                hook: hook.to_owned(),
+            }),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Parses a table in JSON. An invalid listing or a dormant table yields no rules.
+pub(super) fn parse(listing: &str) -> Ruleset {
+    let listing: Value = serde_json::from_str(listing).unwrap_or_default();
+    let mut ruleset = Ruleset::default();
+    for item in items(&listing["nftables"]) {
+        if items(&item["table"]["flags"]).iter().any(|flag| flag == "dormant") {
+            break;
+        } else if let Some(name) = item["chain"]["name"].as_str() {
+            let chain = ruleset.0.entry(name.to_owned()).or_default();
+            chain.has_drop_policy = item["chain"]["policy"] == "drop";
+        } else if let Some(name) = item["rule"]["chain"].as_str() {
+            let chain = ruleset.0.entry(name.to_owned()).or_default();
+            chain.rules.extend(rules(items(&item["rule"]["expr"])));
+        }
+    }
+    ruleset
+}
+
+/// Returns the elements of an array or an anonymous set, or else the value itself.
+fn items(value: &Value) -> &[Value] {
+    let value = value.get("set").unwrap_or(value);
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// Converts the statements of a rule. A verdict map becomes one rule per element.
+fn rules(statements: &[Value]) -> Vec<Rule> {
+    let mut conditions = Vec::new();
+    for statement in statements {
+        if let Some(verdict) = verdict(statement) {
+            return vec![Rule { conditions, verdict }];
+        } else if let Some(map) = statement.get("vmap") {
+            let rule = |element: &Value| Rule {
+                conditions: [conditions.clone(), compare(&map["key"], "==", &element[0])].concat(),
+                // The elements of a named map are not listed.
+                verdict: verdict(&element[1]).unwrap_or(Verdict::Accept),
+            };
+            return items(&map["data"]).iter().map(rule).collect();
+        } else if let Some(test) = statement.get("match") {
+            let operator = test["op"].as_str().unwrap_or_default();
+            conditions.extend(compare(&test["left"], operator, &test["right"]));
+        } else if statement.get("counter").or(statement.get("log")).is_none() {
+            conditions.push(Condition::default());
+        }
+    }
+    Vec::new()
+}
+
+fn verdict(statement: &Value) -> Option<Verdict> {
+    let (name, argument) = statement.as_object()?.iter().next()?;
+    let target = || argument["target"].as_str().map(str::to_owned);
+    match name.as_str() {
+        "accept" | "queue" | "synproxy" => Some(Verdict::Accept),
+        "drop" | "reject" => Some(Verdict::Drop),
+        "return" => Some(Verdict::Return),
+        "jump" => target().map(Verdict::Jump),
+        "goto" => target().map(Verdict::Goto),
+        _ => None,
+    }
+}
+
+/// Converts a comparison, and adds the family or protocol that a header field implies.
+fn compare(left: &Value, operator: &str, right: &Value) -> Vec<Condition> {
+    let header = left["payload"]["protocol"].as_str().unwrap_or_default();
+    let keys = [&left["meta"]["key"], &left["ct"]["key"], &left["payload"]["field"]];
+    let field = match (header, keys.into_iter().find_map(Value::as_str).unwrap_or_default()) {
+        ("", "nfproto") => Field::Family,
+        ("", "iif" | "iifname") => Field::InputDevice,
+        ("", "oif" | "oifname") => Field::OutputDevice,
+        ("", "state" | "status") => Field::State,
+        ("", "l4proto") | ("ip", "protocol") | ("ip6", "nexthdr") => Field::Protocol,
+        ("ip" | "ip6", "saddr") => Field::Source,
+        ("ip" | "ip6", "daddr") => Field::Destination,
+        (_, "dport") => Field::Port,
+        _ if items(&left["fib"]["flags"]).iter().any(|flag| flag == "iif") => Field::ReversePath,
+        _ => Field::Unknown,
+    };
+    let values: Option<Vec<String>> = items(right).iter().map(text).collect();
+    let values = values.filter(|_| matches!(operator, "==" | "in" | "!="));
+    let stated = values.map(|values| Condition { field, values, is_negated: operator == "!=" });
+    let (field, value) = match header {
+        "" | "th" | "ether" | "vlan" => return vec![stated.unwrap_or_default()],
+        "ip" => (Field::Family, "ipv4"),
+        "ip6" => (Field::Family, "ipv6"),
+        protocol => (Field::Protocol, protocol),
+    };
+    let implied = Condition { field, values: vec![value.to_owned()], is_negated: false };
+    vec![implied, stated.unwrap_or_default()]
+}
+
+/// Formats a constant. Returns `None` for anything else, such as a named set.
+fn text(value: &Value) -> Option<String> {
+    if let Some(prefix) = value.get("prefix") {
+        return Some(format!("{}/{}", text(&prefix["addr"])?, prefix["len"]));
+    }
+    if let Some(range) = value.get("range") {
+        return Some(format!("{}-{}", text(&range[0])?, text(&range[1])?));
+    }
+    match value {
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        Value::String(text) if !text.starts_with('@') => Some(text.clone()),
+        _ => None,
+    }
+}

@@ -1,0 +1,187 @@
+//! Evaluates another firewall's rules for the first packet of a connection.
+//!
+//! Only common matches are understood. Any other match counts in the packet's favor, so a packet is
+//! reported as dropped only if that is certain.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::model::desired::Protocol;
+use crate::model::firewall::Family;
+
+/// The chains of one table, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Ruleset(pub(super) BTreeMap<String, Chain>);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Chain {
+    pub(super) has_drop_policy: bool,
+    pub(super) rules: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Rule {
+    pub(super) conditions: Vec<Condition>,
+    pub(super) verdict: Verdict,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accept,
+    Drop,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+/// A comparison of a field with alternative values, in the notation of nftables.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Condition {
+    pub(super) field: Field,
+    pub(super) values: Vec<String>,
+    pub(super) is_negated: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Field {
+    Family,
+    InputDevice,
+    OutputDevice,
+    Source,
+    Destination,
+    Protocol,
+    Port,
+    /// The conntrack state or status.
+    State,
+    /// Whether the route to the source uses the input device.
+    ReversePath,
+    #[default]
+    Unknown,
+}
+
+/// The first packet of a connection. `None` stands for any value.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Packet<'a> {
+    pub(super) family: Family,
+    pub(super) input_device: Option<&'a str>,
+    pub(super) output_device: Option<&'a str>,
+    pub(super) source: Option<IpAddr>,
+    pub(super) destination: Option<IpAddr>,
+    pub(super) protocol: Protocol,
+    pub(super) port: Option<u16>,
+    pub(super) states: &'a [&'a str],
+}
+
+impl Packet<'_> {
+    /// Any new TCP connection over IPv4.
+    pub(super) const ANY: Self = Self {
+        family: Family::V4,
+        input_device: None,
+        output_device: None,
+        source: None,
+        destination: None,
+        protocol: Protocol::Tcp,
+        port: None,
+        states: &["new"],
+    };
+}
+
+/// The most favorable result of traversing a chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Dropped,
+    Returned,
+    Accepted,
+}
+
+impl Ruleset {
+    /// Returns whether the base chain is certain to drop or reject the packet.
+    pub(super) fn drops(&self, chain: &str, packet: &Packet<'_>) -> bool {
+        match self.traverse(chain, packet, false) {
+            Outcome::Returned => self.0.get(chain).is_some_and(|chain| chain.has_drop_policy),
+            outcome => outcome == Outcome::Dropped,
+        }
+    }
+
+    /// Returns whether a rule that names the packet's port accepts it from some client.
+    pub(super) fn opens_port(&self, chain: &str, packet: &Packet<'_>) -> bool {
+        let packet = Packet { input_device: None, source: None, destination: None, ..*packet };
+        self.traverse(chain, &packet, true) == Outcome::Accepted
+    }
+
+    /// Returns whether any rule is a strict reverse path filter.
+    pub(super) fn has_strict_rp_filter(&self) -> bool {
+        let rules = self.0.values().flat_map(|chain| &chain.rules);
+        rules.flat_map(|rule| &rule.conditions).any(|one| one.field == Field::ReversePath)
+    }
+
+    /// Traverses a chain. With `needs_port`, a rule that accepts all ports is skipped. The recursion
+    /// ends because the kernel rejects loops.
+    fn traverse(&self, chain: &str, packet: &Packet<'_>, needs_port: bool) -> Outcome {
+        let mut best = Outcome::Dropped;
+        for Rule { conditions, verdict } in self.0.get(chain).iter().flat_map(|one| &one.rules) {
+            if conditions.iter().any(|one| one.matches(packet) == Some(false)) {
+                continue;
+            }
+            let needs_port = needs_port && conditions.iter().all(|one| one.field != Field::Port);
+            best = best.max(match verdict {
+                Verdict::Accept if needs_port => continue,
+                Verdict::Accept => Outcome::Accepted,
+                Verdict::Drop => Outcome::Dropped,
+                Verdict::Return => Outcome::Returned,
+                Verdict::Goto(target) => self.traverse(target, packet, needs_port),
+                Verdict::Jump(target) => match self.traverse(target, packet, needs_port) {
+                    Outcome::Returned => continue,
+                    outcome => outcome,
+                },
+            });
+            if best == Outcome::Accepted
+                || conditions.iter().all(|one| one.matches(packet).is_some())
+            {
+                return best;
+            }
+        }
+        Outcome::Returned
+    }
+}
+
+impl Condition {
+    /// Returns whether the packet matches, or `None` if that is unknown.
+    fn matches(&self, packet: &Packet<'_>) -> Option<bool> {
+        let mut is_found = false;
+        for value in &self.values {
+            is_found |= self.field.matches(value, packet)?;
+        }
+        (self.field != Field::Unknown).then_some(is_found != self.is_negated)
+    }
+}
+
+impl Field {
+    fn matches(self, value: &str, packet: &Packet<'_>) -> Option<bool> {
+        let is_device = |device: &str| {
+            value.strip_suffix('*').map_or(device == value, |prefix| device.starts_with(prefix))
+        };
+        let subnet = || value.parse().or_else(|_| value.parse::<IpAddr>().map(IpNet::from)).ok();
+        Some(match self {
+            Self::Family => (value == "ipv4") == (packet.family == Family::V4),
+            Self::InputDevice => is_device(packet.input_device?),
+            Self::OutputDevice => is_device(packet.output_device?),
+            Self::Source => subnet()?.contains(&packet.source?),
+            Self::Destination => subnet()?.contains(&packet.destination?),
+            // Protocols are listed by number on a host without /etc/protocols.
+            Self::Protocol => match packet.protocol {
+                Protocol::Tcp => matches!(value, "tcp" | "6"),
+                Protocol::Udp => matches!(value, "udp" | "17"),
+                Protocol::Sctp => matches!(value, "sctp" | "132"),
+            },
+            Self::Port => {
+                let (first, last) = value.split_once('-').unwrap_or((value, value));
+                (first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port?)
+            }
+            Self::State => packet.states.contains(&value),
+            Self::ReversePath | Self::Unknown => return None,
+        })
+    }
+}
