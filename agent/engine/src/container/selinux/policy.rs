@@ -44,9 +44,7 @@ pub(super) fn check_transition(context: &str) -> anyhow::Result<()> {
         let domain = own.split(':').nth(2).unwrap_or(own);
         bail!(
             "the SELinux policy does not let the agent ({domain}) start a process as {context}; \
-             correct the label options or, with Debian's policy, run: printf '(typeattributeset %s \
-             {domain})' container_engine_domain container_engine_system_domain >shoal.cil && \
-             semodule -i shoal.cil"
+             correct the label options, or prepare the node as described in docs/security/selinux.md"
         );
     }
     Ok(())
