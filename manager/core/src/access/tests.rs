@@ -114,7 +114,7 @@ fn host_access_needs_the_grant_that_the_error_names() {
         Some(v1::LogDriver { name: name.into(), options: [(option.into(), value.into())].into() })
     }
     type Edit = fn(&mut ContainerSpec);
-    let cases: [(&str, Edit); 13] = [
+    let cases: [(&str, Edit); 14] = [
         ("ok", |spec| spec.cap_add = vec!["CAP_CHOWN".into()]),
         ("ok", |spec| spec.mounts = mount(MountType::Volume, "{{.Service.Name}}-{{.Task.Slot}}")),
         ("host", |spec| spec.privileged = true),
