@@ -167,6 +167,8 @@ struct Applied {
     /// not changed since.
     are_routes_verified: bool,
     sysctls: SysctlSchedule,
+    /// Whether the applied rules serve a network or a peer.
+    is_in_use: bool,
     /// Whether firewall rules may be installed.
     has_rules: bool,
     /// Whether any rule forwards a VIP or a published port.
@@ -239,6 +241,7 @@ impl Engine {
                     .map_err(NetworkError::io("netlink".as_ref()))?,
                 are_routes_verified: false,
                 sysctls: SysctlSchedule::new().map_err(NetworkError::io("netlink".as_ref()))?,
+                is_in_use: false,
                 has_rules: true,
                 is_forwarding: false,
                 invalid_peers: BTreeSet::new(),
@@ -443,10 +446,13 @@ impl Engine {
             previous_backend.clear().await;
         }
         self.admit(traffic).await;
-        applied.firewall.apply(views).await
+        applied.firewall.apply(views).await?;
+        applied.is_in_use = views.iter().any(FirewallModel::is_in_use);
+        Ok(())
     }
 
     async fn clear_rules(&self, applied: &mut Applied) -> Result<(), NetworkError> {
+        applied.is_in_use = false;
         if let Some(previous_backend) = applied.previous_backend.take() {
             previous_backend.clear().await;
         }

@@ -10,7 +10,7 @@ impl Engine {
     /// after this run has applied its firewall rules: those of an older release vouch for nothing.
     pub(super) async fn ensure_guard(&self, applied: &mut Applied) -> Result<(), NetworkError> {
         let Shared { netlink, names, guard, .. } = &*self.shared;
-        let is_needed = !applied.families.is_empty();
+        let is_needed = applied.is_in_use;
         if is_needed || applied.has_guard_rule {
             guard::set_rule(netlink, is_needed).await?;
             applied.has_guard_rule = is_needed;
