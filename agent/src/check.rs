@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use shoal_findings::{Finding, HostCheck};
-use shoal_network::{OVERLAY_PORT, Protocol};
+use shoal_network::{OVERLAY_PORT, Protocol, WIREGUARD_PORT};
 use shoal_proto::api::finding::report;
 
 use crate::config::Config;
@@ -23,7 +23,11 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
         bail!(obstacle.summary());
     }
     let dir = config.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
-    let ports = [(Protocol::Tcp, config.listen.port()), (Protocol::Udp, OVERLAY_PORT)];
+    let ports = [
+        (Protocol::Tcp, config.listen.port()),
+        (Protocol::Udp, OVERLAY_PORT),
+        (Protocol::Udp, WIREGUARD_PORT),
+    ];
     let runtime = tokio::runtime::Runtime::new()?;
     let mut findings = runtime.block_on(shoal_engine::check::host(dir));
     findings.extend(runtime.block_on(shoal_network::check_firewall(config.firewall, &ports)));
