@@ -83,7 +83,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         let config = arguments.resolve()?;
         return tokio::runtime::Runtime::new()?.block_on(daemon::wait_for_data_dir(&config));
     }
-    shoal_runtime::check_kernel()?;
+    if let Err(error) = shoal_runtime::check_kernel() {
+        // No container can be running, and the package must remain removable.
+        return if arguments.end_containers { Ok(()) } else { Err(error.into()) };
+    }
     shoal_runtime::set_inherited_fds_cloexec()?;
     if arguments.check {
         return check::run(&arguments.resolve()?);

@@ -109,6 +109,7 @@ fn debian_11_kernel_is_refused_with_the_reason() {
             cat /tmp/output
             grep -q 'Linux 5.10.* lacks the mount_setattr system call' /tmp/output
         done
+        agent --end-containers
         test ! -e /var/lib/shoal";
     Machine::boot(&Switch::new(), "debian11", script);
 }
