@@ -7,8 +7,9 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 use shoal_findings::{Finding, HostCheck};
-use shoal_network::{OVERLAY_PORT, Protocol, WIREGUARD_PORT};
+use shoal_network::{OVERLAY_PORT, Protocol};
 use shoal_proto::api::finding::report;
+use shoal_proto::net::WIREGUARD_PORT;
 
 use crate::config::Config;
 use crate::host::{data_record, data_version, dir_permissions};
