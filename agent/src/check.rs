@@ -20,8 +20,8 @@ use crate::host::{data_record, data_version, dir_permissions};
 ///
 /// Returns an error if a finding is an error.
 pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
-    if let Some(obstacle) = shoal_engine::check::obstacle() {
-        bail!(obstacle.summary());
+    if let Some(finding) = shoal_engine::check::missing_privilege() {
+        bail!(finding.summary());
     }
     let dir = config.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
     let ports = [

@@ -393,7 +393,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     if !is_lost && !config.data_dir.exists() {
         return Ok(());
     }
-    check_root()?;
+    check_privileges()?;
     let lock_data = || dir_lock::acquire(&config.data_dir, 0o700, "--data-dir and --run-dir");
     let _data = (!is_lost).then(lock_data).transpose()?;
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
@@ -415,13 +415,13 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
 
 /// Waits for the mounts of the data directory, and fails if data that it once held is missing.
 pub(crate) async fn wait_for_data_dir(config: &Config) -> anyhow::Result<()> {
-    check_root()?;
+    check_privileges()?;
     host::data_mounts::wait(config).await?;
     host::data_record::verify(config)
 }
 
-fn check_root() -> anyhow::Result<()> {
-    match shoal_engine::check::obstacle() {
+fn check_privileges() -> anyhow::Result<()> {
+    match shoal_engine::check::missing_privilege() {
         Some(finding) => bail!(finding.summary()),
         None => Ok(()),
     }

@@ -87,6 +87,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         // No container can be running, and the package must remain removable.
         return if arguments.end_containers { Ok(()) } else { Err(error.into()) };
     }
+    if arguments.end_containers && shoal_engine::check::is_in_user_namespace() {
+        // The agent cannot have started a container here either.
+        return Ok(());
+    }
     shoal_runtime::set_inherited_fds_cloexec()?;
     if arguments.check {
         return check::run(&arguments.resolve()?);

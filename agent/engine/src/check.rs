@@ -1,10 +1,10 @@
 //! Checks the host (docs/internals/decisions/0100).
 //!
-//! The survey is cheap, and runs in the background. The other checks start processes and
+//! Detecting missing features is cheap, and runs in the background. The other checks start processes and
 //! containers, and run only on request.
 
 mod connection;
-mod survey;
+mod features;
 
 use std::path::Path;
 use std::process::Stdio;
@@ -16,20 +16,20 @@ use shoal_proto::v1::{Finding, HostCheck};
 use crate::node::{Node, disk};
 use crate::standalone::StandaloneContainers;
 pub use connection::{start_failure, without_node as connection_without_node};
-pub use survey::obstacle;
+pub use features::{is_in_user_namespace, missing_privilege};
 
-const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// How long `timedatectl` may take.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for a session, which is briefly missing after a leader change.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Starts to survey the host and to copy the findings to the node's warnings.
+/// Starts to detect missing features and to copy the findings to the node's warnings.
 pub fn spawn_monitor(node: Node) {
     shoal_spawn::task(async {
         loop {
             refresh().await;
-            tokio::time::sleep(SURVEY_INTERVAL).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     });
     shoal_spawn::task(shoal_findings::follow(move |findings| {
@@ -38,7 +38,7 @@ pub fn spawn_monitor(node: Node) {
 }
 
 async fn refresh() {
-    shoal_findings::set("survey", survey::run().await);
+    shoal_findings::set("features", features::run().await);
     shoal_findings::expire_events(Instant::now());
 }
 
@@ -62,12 +62,19 @@ pub(crate) async fn node(standalone: &StandaloneContainers) -> Vec<Finding> {
             "run \"ctl status\" on a manager, and read the cause with \"journalctl -u shoal\"",
         ));
     }
-    // These problems have alerts of their own.
+    // These problems reach the managers by other means.
     let warnings = node.warnings.borrow().clone();
     if !warnings.ingress.is_empty() {
         findings.push(HostCheck::Network.error(
             format!("cannot serve HTTP routes: {}", warnings.ingress),
             "free the ports, or change them with \"ctl ingress update\"",
+        ));
+    }
+    let encryption = node.network.encryption().borrow().clone().unwrap_or_default();
+    if !encryption.error.is_empty() {
+        findings.push(HostCheck::Network.error(
+            format!("cannot encrypt the traffic to other nodes: {}", encryption.error),
+            "make WireGuard and its UDP port available; the agent retries by itself",
         ));
     }
     if !warnings.unreachable_node_ids.is_empty() {

@@ -31,20 +31,19 @@ pub fn set(source: &str, findings: impl IntoIterator<Item = Finding>) {
 }
 
 fn replace(source: &str, findings: Vec<Finding>) {
-    BY_SOURCE.send_if_modified(|Findings { standing: all, .. }| {
-        let before = all.get(source).map_or(&[][..], Vec::as_slice);
-        if before == findings {
-            return false;
+    let mut before = Vec::new();
+    BY_SOURCE.send_if_modified(|all| {
+        before = all.standing.remove(source).unwrap_or_default();
+        if !findings.is_empty() {
+            all.standing.insert(source.to_owned(), findings.clone());
         }
-        findings.iter().filter(|finding| !before.contains(finding)).for_each(log);
-        if findings.is_empty() {
-            tracing::info!(source, "a problem of the host is resolved");
-            all.remove(source);
-        } else {
-            all.insert(source.to_owned(), findings);
-        }
-        true
+        before != findings
     });
+    // Logging can record an event, so it must not happen under the lock.
+    findings.iter().filter(|finding| !before.contains(finding)).for_each(log);
+    if findings.is_empty() && !before.is_empty() {
+        tracing::info!(source, "a problem of the host is resolved");
+    }
 }
 
 /// Keeps a finding about an event that the caller has logged, until `source` has been quiet for an

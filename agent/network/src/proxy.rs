@@ -121,7 +121,7 @@ impl Acknowledgement {
     /// Waits for the confirmation. Logs an error on timeout.
     pub(crate) async fn received(self) {
         if let Err(error) = self.required().await {
-            tracing::error!("{error}");
+            tracing::error!(%error, "cannot update the proxy");
         }
     }
 

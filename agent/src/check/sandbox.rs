@@ -52,7 +52,8 @@ fn check() -> anyhow::Result<Vec<Finding>> {
     let dir = parent.join(format!(".{name}"));
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
     created.map_err(|error| anyhow!("cannot write to {}: {error}", parent.display()))?;
-    let findings = tokio.block_on(run_containers(name, &dir, firewall));
+    let findings = crate::host::dir_permissions::check(&dir, "--data-dir")
+        .and_then(|()| tokio.block_on(run_containers(name, &dir, firewall)));
     tokio.shutdown_background();
     fs::remove_dir_all(&dir)?;
     findings

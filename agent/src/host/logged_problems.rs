@@ -22,7 +22,7 @@ impl<S: Subscriber> Layer<S> for LoggedProblems {
         }
         let mut text = Text { message: String::new(), fix: READ_LOG.to_owned() };
         event.record(&mut text);
-        let problem = format!("the agent has recently logged: {}", text.message);
+        let problem = format!("recent log message: {}", text.message);
         // The name identifies the call site.
         shoal_findings::record_event(metadata.name(), HostCheck::Agent.note(problem, text.fix));
     }

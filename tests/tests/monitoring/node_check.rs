@@ -57,4 +57,8 @@ fn unprivileged_system_container_is_refused_with_the_true_reason() {
         assert!(refused.code == 1 && refused.stderr.contains("unprivileged LXC"), "{refused:?}");
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
     }
+    // The package must remain removable.
+    let mut removal = Command::new("unshare");
+    removal.arg("--map-root-user").arg(binary("agent")).args(["--end-containers", "--data-dir"]);
+    assert_eq!(Output::of(removal.arg(dir.path())).code, 0);
 }

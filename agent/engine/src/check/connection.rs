@@ -44,8 +44,8 @@ struct Probe {
 pub fn start_failure(error: &anyhow::Error) -> Finding {
     HostCheck::Container.error(
         format!("cannot run a container: {error}"),
-        "fix the other errors first; then compare the host with \"Requirements\" in the install \
-         guide, and look for the kernel's reason with dmesg",
+        "fix the other errors first; keep data-dir on a local filesystem such as ext4 or XFS, see \
+         \"Requirements\" in the install guide, and look for the kernel's reason with dmesg",
     )
 }
 

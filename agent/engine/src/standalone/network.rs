@@ -195,7 +195,7 @@ impl StandaloneContainers {
     /// Applies the network state of all standalone containers, logging any error.
     pub(super) async fn apply_network(&self) {
         if let Err(error) = self.require_network().await {
-            tracing::error!("{error}");
+            tracing::error!(%error, "cannot configure the node's network");
         }
     }
 

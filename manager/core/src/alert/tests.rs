@@ -143,7 +143,7 @@ fn node_problems_wait_for_their_grace_period_and_outlast_an_outage() {
 
 #[test]
 fn findings_raise_alerts_unless_they_are_notes() {
-    let (mut fixture, check) = (Fixture::new(), shoal_proto::v1::HostCheck::Firewall);
+    let (mut fixture, check) = (Fixture::upgraded(), shoal_proto::v1::HostCheck::Firewall);
     let mut report = |findings| {
         let mut node = node(1);
         node.status.warnings = Some(NodeWarnings { findings, ..Default::default() });

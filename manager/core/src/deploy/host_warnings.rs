@@ -40,8 +40,12 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
         let rules = PlacementRules::from_spec(task);
         let limits =
             container.limit_features().into_iter().map(|one| (one, "will run there without them"));
-        let required =
-            required(store, task, &networks).into_iter().map(|one| (one, "cannot run there"));
+        let mut required = required(store, task, &networks);
+        // The scheduler has its own filter for encryption.
+        if required.contains(&HostFeature::Vxlan) && crate::encryption::is_on(store) {
+            required.insert(HostFeature::Wireguard);
+        }
+        let required = required.into_iter().map(|one| (one, "cannot run there"));
         let backups = container.mounts.iter().any(is_backed_up);
         let backups = backups.then_some((HostFeature::Restic, "cannot be backed up there"));
         for (feature, effect) in limits.chain(required).chain(backups) {

@@ -11,14 +11,18 @@ use crate::helper::find_program;
 /// The inode number of the initial user namespace (`PROC_USER_INIT_INO` in the kernel).
 const HOST_USER_NAMESPACE: u64 = 0xEFFF_FFFD;
 
+/// Returns whether this process is outside the host's user namespace.
+pub fn is_in_user_namespace() -> bool {
+    std::fs::metadata("/proc/self/ns/user").is_ok_and(|own| own.ino() != HOST_USER_NAMESPACE)
+}
+
 /// Returns which privilege the agent lacks to run at all.
-pub fn obstacle() -> Option<Finding> {
+pub fn missing_privilege() -> Option<Finding> {
     if !nix::unistd::geteuid().is_root() {
         let problem = "the agent must run as root to create namespaces, mounts and firewall rules";
         return Some(Kernel.error(problem, "try sudo"));
     }
-    let namespace = std::fs::metadata("/proc/self/ns/user");
-    namespace.is_ok_and(|namespace| namespace.ino() != HOST_USER_NAMESPACE).then(|| {
+    is_in_user_namespace().then(|| {
         Kernel.error(
             "the agent runs in a user namespace, as in an unprivileged LXC or Incus container, \
              where the kernel lets it neither load eBPF programs nor create device nodes",
@@ -92,7 +96,7 @@ fn controller(name: &str) -> Finding {
         "cpuset" => (HostFeature::Cpusets, "cpusets are ignored"),
         "pids" => (HostFeature::PidsLimits, "PID limits are ignored"),
         "io" => (HostFeature::IoLimits, "I/O limits are ignored"),
-        _ => (HostFeature::Pause, "containers cannot be paused, also not for backups"),
+        _ => (HostFeature::Pause, "containers cannot be paused, even for backups"),
     };
     let fix = match name {
         "memory" => "remove cgroup_disable=memory from the kernel command line (Raspberry Pi OS: add \
