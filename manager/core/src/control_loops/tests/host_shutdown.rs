@@ -141,7 +141,8 @@ fn interrupted_command_returns_unless_it_must_not_be_repeated() {
         let spec = only("web", |web| {
             (web.mode, web.update, web.ports) = (mode, Option::None, vec![port(0); ports]);
             let policy = web.task.get_or_insert_default().restart.get_or_insert_default();
-            (policy.condition, policy.max_attempts) = (condition.into(), 1);
+            (policy.condition, policy.max_attempts) =
+                (condition.into(), u32::from(condition == OnFailure));
         });
         let mut leader = shutting_down(&spec, 1);
         for _ in 0..3 {
