@@ -8,8 +8,14 @@ use anyhow::{anyhow, bail};
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 
+/// Returns whether SELinux has a policy. Until then, all processes have the context `kernel`.
 pub(super) fn is_enabled() -> bool {
-    Path::new(SELINUXFS).join("enforce").exists()
+    Path::new(SELINUXFS).join("enforce").exists() && own_context() != "kernel"
+}
+
+fn own_context() -> String {
+    let own = fs::read_to_string("/proc/self/attr/current").unwrap_or_default();
+    own.trim_end_matches(['\0', '\n']).to_owned()
 }
 
 /// Returns the content of `lxc_contexts`.
@@ -38,8 +44,7 @@ pub(super) fn check(context: &str) -> anyhow::Result<()> {
 /// Checks that the agent may start a process in `context`. The kernel would only report that the
 /// command is not executable.
 pub(super) fn check_transition(context: &str) -> anyhow::Result<()> {
-    let own = fs::read_to_string("/proc/self/attr/current").unwrap_or_default();
-    let own = own.trim_end_matches(['\0', '\n']);
+    let own = &*own_context();
     if own != context && denies_transition(own, context) == Some(true) {
         let domain = own.split(':').nth(2).unwrap_or(own);
         bail!(
