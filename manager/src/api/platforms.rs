@@ -1,6 +1,7 @@
 //! Looks up the platforms of a request's images, so that it can warn about the nodes that they
 //! exclude, and place volumes where their services can run.
 
+use shoal_core::access::Policy;
 use shoal_core::placement::image_platforms;
 use shoal_core::restore_point::RestorePoint;
 use shoal_core::store::{Changes, Store};
@@ -8,6 +9,10 @@ use shoal_proto::v1::{ImagePlatforms, RegistryAuth, ServiceSpec};
 
 use super::Api;
 use crate::platform_lookup::{self, stored_login};
+
+/// Maximum number of lookups for a request, which is not yet validated. The leader's loop does
+/// the rest.
+const MAX_SERVICES: usize = 256;
 
 /// A service in a request, and the registry credentials that the request has for it.
 pub(super) type RequestedService<'a> = (&'a ServiceSpec, Option<RegistryAuth>);
@@ -31,11 +36,16 @@ impl Api {
     /// Looks up the images of `services`, unless all nodes have the same platform.
     pub(super) async fn look_up_platforms(
         &self,
-        services: Vec<RequestedService<'_>>,
+        mut services: Vec<RequestedService<'_>>,
     ) -> FoundPlatforms {
         let (store, mut found) = (self.shared.raft.store(), FoundPlatforms::default());
         if !image_platforms::are_needed(&store) {
             return found;
+        }
+        services.truncate(MAX_SERVICES);
+        if let Some(user) = self.user.as_ref().filter(|user| !user.is_admin()) {
+            let policy = Policy::new(&store, &user.access);
+            services.retain(|(spec, _)| policy.may_look_up_image(spec));
         }
         let mut requests = Vec::new();
         for (spec, login) in services {

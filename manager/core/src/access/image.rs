@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use shoal_proto::spec::image_name::{self, CLUSTER, STACK_SEPARATORS, local_path};
 use shoal_proto::v1::build_context::Source;
-use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, TaskSpec};
+use shoal_proto::v1::{BuildSpec, ImageOrigin, MountType, ServiceSpec, TaskSpec};
 
 use super::{Denied, GrantKind, Policy};
 use crate::store::Service;
@@ -72,6 +72,14 @@ impl Policy<'_> {
             true => self.require_shared(GrantKind::Image, &repository),
             false => Ok(()),
         }
+    }
+
+    /// Returns whether the image of a spec that is not yet authorized may be looked up for the user.
+    /// The lookup uses the registry credentials of the service with the spec's name.
+    #[must_use]
+    pub fn may_look_up_image(&self, spec: &ServiceSpec) -> bool {
+        self.store.service_by_name(&spec.name).is_none_or(|old| self.manages_id(old.stack))
+            && self.check_image_use(&spec.task().container().image).is_ok()
     }
 
     pub(super) fn denied_repositories(&self) -> BTreeSet<String> {

@@ -335,6 +335,17 @@ fn image_tags_belong_to_their_stack() {
 }
 
 #[test]
+fn image_lookup_cannot_use_the_login_of_another_stack() {
+    let cluster = &mut Cluster::default();
+    for (stack, is_allowed) in [("a", true), ("b", false)] {
+        let (mut spec, access) = (stack_spec(stack, &["web"]), deployer(&[]));
+        deploy_as_admin(cluster, spec.clone());
+        let policy = Policy::new(&cluster.store, &access);
+        assert_eq!(policy.may_look_up_image(declared(&mut spec, "web")), is_allowed);
+    }
+}
+
+#[test]
 fn only_images_that_a_deployer_introduces_are_limited() {
     let cluster = &mut Cluster::default();
     let deploy = |cluster: &mut Cluster, image: &str, grants: Option<&[&str]>| {

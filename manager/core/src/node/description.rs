@@ -42,6 +42,9 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
     check_name("the agent version", &description.agent_version)?;
     check_name("the kernel version", &description.kernel_version)?;
     check_name("the operating system", &description.operating_system)?;
+    for name in description.platform.iter().flat_map(|own| [&own.os, &own.architecture, &own.variant]) {
+        check_name("the platform", name)?;
+    }
     if description.agent_ports.len() > MAX_AGENT_PORTS
         || description.agent_ports.iter().any(|port| port.extra_ports != 0)
     {
@@ -69,6 +72,13 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), ObservedError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejects_an_oversized_platform() {
+        let mut description = NodeDescription::default();
+        description.platform.get_or_insert_default().variant = "v".repeat(MAX_NAME_LEN + 1);
+        assert!(check_description(&description).is_err());
+    }
 
     #[test]
     fn rejects_terminal_escapes_in_version() {

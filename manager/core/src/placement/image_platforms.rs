@@ -12,11 +12,12 @@ use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{self, ImageOrigin, ImagePlatforms, PullPolicy, TaskSpec, TaskState};
 
 use super::{PlacementRules, Violation};
+use crate::host_features::name_nodes;
 use crate::store::{Changes, Object, Service, Store, Task};
 use crate::upgrade::cluster_protocol;
 
-/// Maximum number of nodes that a warning names.
-const MAX_NAMED_NODES: usize = 10;
+/// Number of platforms in a record at which those that nodes report are no longer added.
+const MAX_PLATFORMS: usize = 16;
 
 /// Returns whether the nodes' platforms differ, and all managers can store those of images.
 #[must_use]
@@ -94,7 +95,7 @@ fn add_proven(store: &Store, service: &Service, record: &mut ImagePlatforms) {
         task.state() == TaskState::Running && task.spec.container().image == record.image
     });
     for own in running.filter_map(|task| store.node(task.node?)?.description.platform.as_ref()) {
-        if !record.platforms.iter().any(|one| own.can_run(one)) {
+        if record.platforms.len() < MAX_PLATFORMS && !record.platforms.iter().any(|one| own.can_run(one)) {
             record.platforms.push(own.clone());
         }
     }
@@ -118,22 +119,16 @@ fn warning(store: &Store, service: &Service) -> Option<String> {
     let spec = service.spec.task();
     let provided = list(recorded(service, spec)?);
     let rules = PlacementRules::for_service(service);
-    let (mut names, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    let (mut nodes, mut missing) = (Vec::new(), BTreeSet::new());
     for node in store.nodes() {
         if let Some(own) = &node.description.platform
             && matches!(rules.violation(node), Some(Violation::Image(_)))
         {
-            names.insert(node.spec.name.as_str());
+            nodes.push(&**node);
             missing.insert(Platform::new(&own.os, &own.architecture, None));
         }
     }
-    let named = list(names.iter().take(MAX_NAMED_NODES));
-    let nodes = match names.len() {
-        0 => return None,
-        1 => format!("node {named}"),
-        2..=MAX_NAMED_NODES => format!("nodes {named}"),
-        count => format!("nodes {named} and {} more", count - MAX_NAMED_NODES),
-    };
+    let nodes = (!nodes.is_empty()).then(|| name_nodes(&nodes))?;
     let (image, missing) = (without_digest(service.image()), list(missing));
     let remedy = match spec.image_origin() {
         ImageOrigin::Local => format!("build it with \"platforms: [{provided}, {missing}]\""),
