@@ -77,7 +77,8 @@ install -m 755 scripts/vm-init.sh "$root/init"
 tar -C "$system/usr" -cf "$root/tests/busybox.tar" bin/busybox
 pack_disk "$root" "$(ls "$system/usr/lib/modules")" "$system/usr/bin/busybox" "$dir"
 rm -rf "$root"
-exec "qemu-system-$cpu" "${machine[@]}" -m 1536 -nographic -no-reboot \
+# With -icount, the guest's clock counts instructions, so a busy host causes no timeouts in it.
+exec "qemu-system-$cpu" "${machine[@]}" -icount shift=1,sleep=on -m 1536 -nographic -no-reboot \
     -drive "file=$dir/disk,format=raw,if=virtio,cache=unsafe" \
     -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
     -kernel "$system"/boot/vmlinuz-* -initrd "$dir/initrd.gz" \

@@ -124,9 +124,14 @@ fn cluster_mixes_amd64_and_arm64() {
     }
     let cluster = TestCluster::start(1, 0);
     let manager = &cluster.managers[0];
+    // An emulated node sends its heartbeats late.
+    manager.must(&["cluster", "update", "--node-down-after", "5m"]);
     let (address, token) =
         (manager.host.address(), manager.must(&["cluster", "join-token", "worker", "-q"]));
-    let join = format!("agent --log warn --join {address} --token {} &", token.trim());
+    let join = format!(
+        "agent --log warn --join {address} --token {} &\nuntil ctl images; do sleep 2; done",
+        token.trim()
+    );
     let _machine = Machine::boot(&cluster.switch, "arm64", &join);
     let has_joined = || cluster.nodes(manager).get("vm").is_some_and(|node| node.state == "READY");
     until("the arm64 node has joined", has_joined, |joined| *joined);

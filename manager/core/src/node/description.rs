@@ -42,7 +42,9 @@ pub fn check_description(description: &NodeDescription) -> Result<(), ObservedEr
     check_name("the agent version", &description.agent_version)?;
     check_name("the kernel version", &description.kernel_version)?;
     check_name("the operating system", &description.operating_system)?;
-    for name in description.platform.iter().flat_map(|own| [&own.os, &own.architecture, &own.variant]) {
+    for name in
+        description.platform.iter().flat_map(|own| [&own.os, &own.architecture, &own.variant])
+    {
         check_name("the platform", name)?;
     }
     if description.agent_ports.len() > MAX_AGENT_PORTS

@@ -95,7 +95,9 @@ fn add_proven(store: &Store, service: &Service, record: &mut ImagePlatforms) {
         task.state() == TaskState::Running && task.spec.container().image == record.image
     });
     for own in running.filter_map(|task| store.node(task.node?)?.description.platform.as_ref()) {
-        if record.platforms.len() < MAX_PLATFORMS && !record.platforms.iter().any(|one| own.can_run(one)) {
+        if record.platforms.len() < MAX_PLATFORMS
+            && !record.platforms.iter().any(|one| own.can_run(one))
+        {
             record.platforms.push(own.clone());
         }
     }
