@@ -5,9 +5,8 @@ use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, NodeState};
 use crate::store::{Node, Store};
 
 fn findings(node: &Node) -> impl Iterator<Item = &Finding> {
-    let warnings = node.status.warnings.as_ref().filter(|_| node.status.state() != NodeState::Down);
-    let all = warnings.into_iter().flat_map(|warnings| &warnings.findings);
-    all.filter(|finding| finding.check() == HostCheck::Firewall)
+    let is_up = node.status.state() != NodeState::Down;
+    node.status.findings().iter().filter(move |one| is_up && one.check() == HostCheck::Firewall)
 }
 
 /// Returns the finding that a firewall on the node blocks `port`, such as `443/tcp`.
@@ -27,5 +26,5 @@ pub(crate) fn is_blocked_everywhere(store: &Store, port: &str) -> bool {
 pub fn container_errors(node: &Node) -> impl Iterator<Item = String> {
     findings(node)
         .filter(|one| one.severity() == FindingSeverity::Error && one.blocked_ports.is_empty())
-        .map(|one| format!("node {}: {}; {}", node.spec.name, one.problem, one.fix))
+        .map(|one| format!("node {}: {}", node.spec.name, one.summary()))
 }

@@ -30,7 +30,7 @@ impl Ingress for Api {
         let node_errors = store.nodes().filter_map(|node| {
             let error = Some(node.status.warnings.as_ref()?.ingress.clone());
             let blocked = ports.iter().find_map(|port| host_firewall::blocking(node, port));
-            let blocked = blocked.map(|finding| format!("{}; {}", finding.problem, finding.fix));
+            let blocked = blocked.map(|finding| finding.summary());
             Some((node.spec.name.clone(), error.filter(|error| !error.is_empty()).or(blocked)?))
         });
         let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());

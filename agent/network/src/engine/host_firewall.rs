@@ -136,10 +136,8 @@ fn proxied_ports(desired: &Desired, host: &HostState) -> Vec<Listener> {
                 Some(address) if address.is_ipv4() => continue,
                 address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
             };
-            let unheld = host.unheld_ports.get(&service.id).into_iter().flatten();
-            let holes = unheld.filter(|(of, _)| of == port).map(|(_, part)| *part);
             let (purpose, protocol) = (Purpose::Published, port.protocol);
-            let parts = port.host_range().without(holes).into_iter();
+            let parts = host.held_parts(service, port).into_iter();
             listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
         }
     }

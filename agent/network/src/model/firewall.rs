@@ -87,6 +87,14 @@ pub(crate) struct HostState {
     pub(crate) path_mtus: BTreeMap<Ipv4Addr, u32>,
 }
 
+impl HostState {
+    /// Returns the parts of a published port range that the service holds.
+    pub(crate) fn held_parts(&self, service: &Service, port: &PublishedPort) -> Vec<PortRange> {
+        let unheld = self.unheld_ports.get(&service.id).into_iter().flatten();
+        port.host_range().without(unheld.filter(|(of, _)| of == port).map(|(_, part)| *part))
+    }
+}
+
 /// A host network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Device {
@@ -294,10 +302,7 @@ impl FirewallModel {
             });
             let ports = service.ports.iter().enumerate();
             let ports = ports.flat_map(|(index, port)| {
-                let unheld = host.unheld_ports.get(&service.id).into_iter().flatten();
-                let holes = unheld.filter(|(of, _)| of == port).map(|(_, part)| *part);
-                let parts = port.host_range().without(holes);
-                parts.into_iter().filter_map(move |part| {
+                host.held_parts(service, port).into_iter().filter_map(move |part| {
                     let name = match part.first == port.published {
                         true => format!("port_{}_{index}", service.id),
                         false => format!("port_{}_{index}_{}", service.id, part.first),

@@ -26,7 +26,7 @@ const RULE_PRIORITY: u32 = 5200;
 const SKIP_PRIORITY: u32 = RULE_PRIORITY - 1;
 /// Priority at which unmarked packets resume with the host's rules.
 const RESUME_PRIORITY: u32 = RULE_PRIORITY + 1;
-/// The same priority in version 0.1, which skipped other programs' rules, such as Tailscale's.
+/// Resume priority of version 0.1, which skipped other programs' rules, such as Tailscale's.
 const OLD_RESUME_PRIORITY: u32 = RULE_PRIORITY + 99;
 
 /// Adds a peer's FDB entry and IPv4 neighbor entry.

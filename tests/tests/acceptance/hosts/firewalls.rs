@@ -106,6 +106,15 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
     let log = worker.journal();
     assert!(!log.contains(" blocks ") && !log.contains("policy_drop"), "{log}");
 
+    // Other nodes must not bypass the worker's zones through its overlay address.
+    let address = worker.sh("ip address show shoal-00 | grep -o 'inet 169[0-9.]*' | cut -c 6-");
+    worker.sh("systemd-run busybox httpd -f -p 5432 -h /etc");
+    let request = |host: &System| host.try_sh(&format!("curl -fsm 5 {address}:5432/hostname")).code;
+    until("the server listens", || request(worker), |code| *code == 0);
+    assert_ne!(request(manager), 0);
+    worker.sh("firewall-cmd --zone=trusted --add-port=5432/tcp");
+    assert_eq!(request(manager), 0);
+
     worker.sh("firewall-cmd --remove-port=2377-2378/udp; firewall-cmd --add-port=443/tcp");
     apply_fixes(manager, worker, 1);
     manager.must(&["network", "check"]);
@@ -148,7 +157,7 @@ fn ports_that_ufw_blocks_raise_an_alert_with_the_command() {
     let routes = || manager.sh("ctl ingress ls 2>&1");
     let command = "ufw allow 80/tcp && ufw allow 443/tcp";
     until("the route is blocked", routes, |all| all.contains(" blocked") && all.contains(command));
-    let alerts = || manager.must(&["alert", "ls", "--format", "api"]);
+    let alerts = || manager.must(&["alerts", "--format", "api"]);
     until("an alert has the command", alerts, |alerts| alerts.contains(command));
     hosts.iter().for_each(|host| apply_fixes(manager, host, 1));
     wait_for_traffic(&lab, worker, "traffic passes");

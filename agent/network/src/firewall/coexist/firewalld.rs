@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use shoal_proto::net::NODE_SUBNET;
+
 use crate::error::NetworkError;
 use crate::kernel::subprocess::{self, Outcome};
 use crate::model::name::InstanceNames;
@@ -14,6 +16,9 @@ use crate::model::traffic::{Listener, Purpose, Traffic};
 const TRUSTED_ZONE: &str = "trusted";
 /// Priority of the default instance's rich rules. The highest valid priority is 32,767.
 const BASE_PRIORITY: u16 = 32_000;
+/// The protocols in which other nodes must not bypass the host's zones through its overlay address:
+/// TCP, UDP and SCTP. Numbers need no /etc/protocols.
+const OVERLAY_PROTOCOLS: [u8; 3] = [6, 17, 132];
 
 /// The runtime configuration of all zones.
 #[derive(Debug, Default)]
@@ -86,24 +91,36 @@ impl Zones {
             }
         };
         let interfaces = interfaces(names);
-        let (option, bound_to) = match traffic.families.is_empty() {
-            true => ("remove-interface", Some(TRUSTED_ZONE)),
-            false => ("add-interface", None),
+        let bound_to = |zone: Option<&str>| -> Vec<&String> {
+            interfaces.iter().filter(|one| self.of_interface(one) == zone).collect()
         };
-        let affected = interfaces.iter().filter(|one| self.of_interface(one) == bound_to);
-        call(TRUSTED_ZONE, option, affected.collect());
-
+        // The interfaces are trusted only while the rules of that zone are in place.
+        if traffic.families.is_empty() {
+            call(TRUSTED_ZONE, "remove-interface", bound_to(Some(TRUSTED_ZONE)));
+        }
         let prefix = format!("rule priority=\"{}\" ", BASE_PRIORITY + u16::from(names.number()));
+        let overlay_rules = OVERLAY_PROTOCOLS.map(|protocol| {
+            format!("{prefix}family=\"ipv4\" destination address=\"{NODE_SUBNET}\" protocol value=\"{protocol}\" reject")
+        });
+        let is_own = |rule: &&String| {
+            overlay_rules.contains(rule) || (rule.starts_with(&prefix) && rule.ends_with(" accept"))
+        };
         let is_opened = |one: &&Listener| matches!(one.purpose, Purpose::Http | Purpose::Published);
-        let opened = traffic.listeners.iter().filter(is_opened);
-        let rules: BTreeSet<String> = opened.map(|one| rich_rule(&prefix, one)).collect();
-        let none = BTreeSet::new();
         for zone in &self.0 {
-            let wanted = if zone.filters_clients() { &rules } else { &none };
+            let mut wanted = BTreeSet::new();
+            if zone.filters_clients() {
+                let opened = traffic.listeners.iter().filter(is_opened);
+                wanted.extend(opened.map(|one| rich_rule(&prefix, one)));
+            } else if zone.name == TRUSTED_ZONE && !zone.is_default && !traffic.families.is_empty()
+            {
+                wanted.extend(overlay_rules.clone());
+            }
             call(&zone.name, "add-rich-rule", wanted.difference(&zone.rich_rules).collect());
-            let is_own = |rule: &&String| rule.starts_with(&prefix) && rule.ends_with(" accept");
-            let obsolete = zone.rich_rules.difference(wanted).filter(is_own);
+            let obsolete = zone.rich_rules.difference(&wanted).filter(is_own);
             call(&zone.name, "remove-rich-rule", obsolete.collect());
+        }
+        if !traffic.families.is_empty() {
+            call(TRUSTED_ZONE, "add-interface", bound_to(None));
         }
         calls
     }

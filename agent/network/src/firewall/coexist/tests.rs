@@ -115,10 +115,20 @@ fn firewalld_changes_touch_only_own_entries() {
         ));
         zones.changes(&InstanceNames::new(""), traffic).concat().join(" ")
     };
-    let added = format!("--zone=trusted --add-interface=sh00+ --zone=public --add-rich-rule={own}");
-    assert_eq!(changes("", "", &traffic()), added);
-    assert_eq!(changes(own, "sh00+", &traffic()), "");
-    assert_eq!(changes(own, "sh00+", &Traffic::default()), added.replace("--add", "--remove"));
+    let guards = [132, 17, 6].map(|protocol| {
+        format!(
+            "rule priority=\"32000\" family=\"ipv4\" destination address=\"169.254.192.0/19\" \
+             protocol value=\"{protocol}\" reject"
+        )
+    });
+    let trusted = format!("sh00+\n\t{}", guards.join("\n\t"));
+    let guards = guards.map(|rule| format!("--add-rich-rule={rule}")).join(" ");
+    let rules = format!("--zone=public --add-rich-rule={own} --zone=trusted {guards}");
+    let interface = "--zone=trusted --add-interface=sh00+";
+    assert_eq!(changes("", "", &traffic()), format!("{rules} {interface}"));
+    assert_eq!(changes(own, &trusted, &traffic()), "");
+    let removed = format!("{interface} {rules}").replace("--add", "--remove");
+    assert_eq!(changes(own, &trusted, &Traffic::default()), removed);
     assert_eq!(changes("", "", &Traffic::default()), "");
 }
 
