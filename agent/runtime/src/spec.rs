@@ -373,7 +373,7 @@ pub const OPTIONAL: &str = "shoal.optional";
 /// Option for a read-only bind mount of a device such as /dev/null. A running container gets a
 /// writable copy of the device node instead.
 pub const PRIVATE_DEVICE: &str = "shoal.private-device";
-/// Prefix of the bind mount option that gives all files in the source an SELinux label.
+/// Prefix of the mount option that gives all files in the source an SELinux label.
 pub const RELABEL_PREFIX: &str = "shoal.relabel=";
 
 /// Adds an option to a mount.

@@ -251,6 +251,12 @@ pub(crate) fn build(
     let log = log::prepare(node, wanted, &options.args)?;
     let mut built = spec::build(options)?;
     built.set_hooks(hooks(&edits)?);
+    for mount in built.mounts_mut().iter_mut().flatten() {
+        // This file system belongs to the IPC namespace, so it takes no label as a mount option.
+        if mount.typ().as_deref() == Some("mqueue") && namespaces.ipc == Namespace::Private {
+            relabel(mount, labels.private.as_deref());
+        }
+    }
     if let Some(linux) = built.linux_mut() {
         linux.set_mount_label(labels.private);
     }

@@ -106,7 +106,7 @@ impl Labels {
     }
 }
 
-/// Makes the runtime give the source of a bind mount this label, if there is one.
+/// Makes the runtime give the source of a mount this label, if there is one.
 pub(super) fn relabel(mount: &mut OciMount, label: Option<&str>) {
     if let Some(label) = label {
         add_option(mount, &format!("{RELABEL_PREFIX}{label}"));

@@ -24,7 +24,7 @@ pub(super) fn mount_option(plan: &Plan) -> String {
     label.map(|label| format!(",context=\"{label}\"")).unwrap_or_default()
 }
 
-/// Relabels `tree`, the source of a bind mount, if its options ask for that. Follows no symlink, and
+/// Relabels `tree`, the source of a mount, if its options ask for that. Follows no symlink, and
 /// skips other file systems.
 pub(super) fn relabel(entry: &Mount, tree: &OwnedFd) -> io::Result<()> {
     let mut options = entry.options().iter().flatten();

@@ -385,6 +385,7 @@ fn mount_new(
         _ => mount(Some(source), scratch, Some(kind), options.flags, data.as_deref())?,
     }
     let tree = Root::at(scratch)?.as_fd().try_clone_to_owned()?;
+    file_labels::relabel(entry, &tree)?;
     attach_mount(tree.as_fd(), target.as_fd())?;
     nesting.add_new_fs(entry.destination(), resolved, tree, kind == "cgroup");
     Ok(())
