@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
-use super::release::{ARCHITECTURES, Format, PackageName, Release};
+use super::release::{ARCHITECTURES, ChecksumMismatch, Format, PackageName, Release};
 use crate::ui::output;
 
 const INSTALL_SCRIPT: &str = include_str!("../../../../../packaging/install.sh");
@@ -94,6 +94,7 @@ impl Installer {
                 if let Some(url) = RELEASE_URL {
                     match Release::Url(url.replace("{version}", version)).fetch(wanted) {
                         Ok(package) => return Ok(package.into()),
+                        Err(error) if error.is::<ChecksumMismatch>() => return Err(error),
                         Err(error) => output::warnings(&[format!("{error:#}")]),
                     }
                 }

@@ -13,6 +13,11 @@ const CHECKSUMS: &str = "SHA256SUMS";
 /// Architectures, as `uname -m` and as Debian name them.
 pub(super) const ARCHITECTURES: [(&str, &str); 2] = [("x86_64", "amd64"), ("aarch64", "arm64")];
 
+/// A damaged or modified package, by file name.
+#[derive(Debug, thiserror::Error)]
+#[error("the checksum of {0} does not match SHA256SUMS; nothing was installed")]
+pub(super) struct ChecksumMismatch(String);
+
 /// A package format.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Format {
@@ -87,7 +92,7 @@ impl Release {
                 ensure!(
                     checksums.is_none()
                         || expected == Some(format!("{:x}", Sha256::digest(&content)).as_str()),
-                    "the checksum of {name} does not match {CHECKSUMS}; nothing was installed"
+                    ChecksumMismatch(name)
                 );
                 return Ok((format, content));
             }
