@@ -37,6 +37,12 @@ after_remove() {
 purge() {
     # This includes the records of initialized data directories.
     rm -rf /etc/shoal /var/lib/.shoal.initialized
+    # Never delete through a mount, such as a share, unless it is a disk for the node's own data.
+    data=$(readlink -f /var/lib)/shoal
+    if cut -d' ' -f2 /proc/mounts | grep "^$data/" | grep -Evx "$data/(volumes|images|logs|raft)" >&2; then
+        echo "shoal: /var/lib/shoal was kept because of these mounts; unmount them before you delete it" >&2
+        return 0
+    fi
     # A mount point can be emptied, but not deleted.
     rm -rf /var/lib/shoal 2>/dev/null || find /var/lib/shoal ! -type d -delete
 }

@@ -401,6 +401,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let containers = runtime.list()?;
     // Continue with the other containers if one fails.
     let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
+    let volumes = shoal_engine::unmount_volumes(&config.data_dir);
     let payloads = open_payloads(config)?.close().context("cannot unmount the secrets tmpfs");
     shoal_ingress::kill_all(&config.run_dir.join(INGRESS_DIR)).await;
     let network = network.remove_all().await;
@@ -410,6 +411,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     runtime.close();
     result.into_iter().collect::<Result<(), _>>()?;
     network?;
+    volumes.context("cannot unmount a volume")?;
     payloads
 }
 

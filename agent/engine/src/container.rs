@@ -11,6 +11,7 @@ mod duplicate_service;
 pub(crate) mod etc_files;
 pub(crate) mod health;
 pub(crate) mod hook;
+pub(crate) mod host_mounts;
 mod host_sockets;
 pub(crate) mod image_mounts;
 pub(crate) mod isolation;

@@ -43,4 +43,5 @@ pub use ops::usage;
 pub use standalone::{PayloadLookup, StandaloneContainers, StandaloneError};
 pub use task::{Tasks, collect_garbage};
 pub use task_logs::{TaskLog, TaskLogs};
+pub use volume::unmount_volumes;
 pub use volume_steps::{ClientTls, VolumeSteps};

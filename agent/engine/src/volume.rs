@@ -35,6 +35,7 @@ use tokio::sync::watch;
 
 pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
+pub use external_mount::unmount_volumes;
 use external_mount::{Mounts, detach};
 use options::requested_options;
 pub(crate) use project_files::MAX_RECORD_BYTES;

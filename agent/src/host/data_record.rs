@@ -16,11 +16,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
+use shoal_engine::host::path_trace::traversed;
 use shoal_files::{MountTable, atomic};
 use shoal_findings::HostCheck;
 
 use crate::config::Config;
-use crate::host::data_mounts::{possible_mount_points, traversed};
+use crate::host::data_mounts::possible_mount_points;
 use crate::host::data_version;
 
 /// Holds one file per data directory. Unlike `/var`, `/etc` is never mounted late.

@@ -3,12 +3,11 @@
 //! them could gain root.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail};
-use shoal_files::path_walk::{PathWalk, Step};
+use shoal_engine::host::path_trace::trace_path;
 
 use crate::host::user;
 
@@ -42,51 +41,4 @@ pub(crate) fn check(dir: &Path, flag: &str) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Returns every directory and symlink traversed while resolving `dir`, and the resolved path.
-/// Missing components count as directories.
-pub(super) fn trace_path(dir: &Path) -> io::Result<(Vec<PathBuf>, PathBuf)> {
-    let (mut steps, mut at, mut walk) = (Vec::new(), PathBuf::new(), PathWalk::new(dir));
-    while let Some(step) = walk.next() {
-        if step == Step::Parent {
-            at.pop();
-            continue;
-        }
-        // A root component resets the path.
-        let next = at.join(step.as_os_str());
-        steps.push(next.clone());
-        match fs::read_link(&next) {
-            Ok(target) => walk.follow(&target)?,
-            // Not a symlink.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => at = next,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => at = next,
-            Err(error) => return Err(error),
-        }
-    }
-    Ok((steps, at))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use super::*;
-
-    #[test]
-    fn traces_symlinks_and_their_target_dirs() {
-        let dir = tempfile::tempdir().unwrap();
-        let top = dir.path().canonicalize().unwrap();
-        fs::create_dir_all(top.join("a/data")).unwrap();
-        symlink("../a/./data", top.join("a/near")).unwrap();
-        symlink(top.join("a/near"), top.join("far")).unwrap();
-        let (steps, end) = trace_path(&top.join("a/../far")).unwrap();
-        assert_eq!(end, top.join("a/data"));
-        let below: Vec<_> = steps.iter().filter_map(|step| step.strip_prefix(&top).ok()).collect();
-        let expected = ["", "a", "far", "", "a", "a/near", "a", "a/data"].map(Path::new);
-        assert_eq!(below, expected);
-        assert!(steps.starts_with(&["/".into()]));
-        symlink("loop", top.join("loop")).unwrap();
-        assert!(super::trace_path(&top.join("loop")).is_err());
-    }
 }

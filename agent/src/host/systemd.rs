@@ -31,13 +31,6 @@ pub(super) fn notify_status(text: &str) {
     let _ = notify(&format!("STATUS={text}"));
 }
 
-/// Returns the name of the agent's unit, if it runs as a service of `Type=notify`.
-pub(super) fn own_service() -> Option<String> {
-    std::env::var_os("NOTIFY_SOCKET")?;
-    let cgroup = shoal_runtime::service_cgroup()?;
-    Some(cgroup.file_name()?.to_str()?.to_owned())
-}
-
 fn notify(message: &str) -> io::Result<()> {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     UnixDatagram::unbound()?.send_to(message.as_bytes(), socket).map(drop)

@@ -241,7 +241,7 @@ fn current(task: &Task, no_trunc: bool) -> String {
         _ if !status.error.is_empty() => "",
         TaskState::Running => task.volume_warning.as_str(),
         TaskState::New if task.not_before.is_some() => status.message.as_str(),
-        TaskState::Pending => status.message.as_str(),
+        TaskState::Pending | TaskState::Preparing => status.message.as_str(),
         // Without an activity, the message only restates the state.
         _ if status.activity() == TaskActivity::None => "",
         _ => status.message.as_str(),

@@ -191,6 +191,13 @@ impl StandaloneContainers {
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
         // Clean up after a run that a crash interrupted.
         self.release(container).await;
+        let (run, report) =
+            (container.run(), |path: &str| tracing::info!(path, "waiting for a mount"));
+        tokio::select! {
+            biased;
+            () = Box::pin(container::host_mounts::wait(node, config.spec(), report)) => {}
+            () = run.stop_requested() => return Err(killed()),
+        }
         let snapshot =
             node.images.snapshot(&container.id).await.map_err(|error| error.to_string())?;
         let (mut snapshot, _) =

@@ -22,7 +22,7 @@ use super::{
     cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse,
     volume_files,
 };
-use crate::container::{UNKNOWN_EXIT_CODE, health, hook};
+use crate::container::{UNKNOWN_EXIT_CODE, health, hook, host_mounts};
 use crate::node::{Node, shorten};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
@@ -190,6 +190,7 @@ impl Worker {
             () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
         tracing::debug!(image, image.id = %prepared.id, "image ready");
+        Box::pin(self.until_mounted()).await?;
         // An update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
         volume_files::warn(&self.node, &self.task, &mut self.status.mount_warning).await;
@@ -242,6 +243,19 @@ impl Worker {
         match self.post_start().await? {
             Some(end) => Ok(end),
             None => self.supervise(started_at).await,
+        }
+    }
+
+    /// Waits for the filesystems of the task's host paths.
+    async fn until_mounted(&mut self) -> Result<(), TaskError> {
+        let (node, mut desired) = (self.node.clone(), self.desired.clone());
+        let spec = container::effective_spec(&node, &self.task).unwrap_or_else(|_| self.spec());
+        let report = |path: &str| {
+            self.report(TaskState::Preparing, format!("waiting for {path} to be mounted"));
+        };
+        tokio::select! {
+            () = host_mounts::wait(&node, &spec, report) => Ok(()),
+            () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
         }
     }
 

@@ -90,6 +90,24 @@ impl Mounts {
     }
 }
 
+/// Unmounts the volumes that an agent has mounted in `data_dir`, so that deleting that directory
+/// cannot reach a file server. No container may be running.
+///
+/// # Errors
+///
+/// Returns an error if the volumes cannot be listed or one cannot be unmounted.
+pub fn unmount_volumes(data_dir: &Path) -> io::Result<()> {
+    let dir = data_dir.join("volumes");
+    if !dir.exists() {
+        return Ok(());
+    }
+    let holders = VolumeRefs::open(&dir, HOLDERS)?;
+    for volume in holders.all().iter().flat_map(|holder| holders.remove(holder)) {
+        detach(&dir.join(volume).join(super::DATA_DIR))?;
+    }
+    Ok(())
+}
+
 fn needs_mount(source: &Source) -> bool {
     !matches!(source.kind, Kind::Dir | Kind::Bind)
 }

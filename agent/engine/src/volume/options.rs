@@ -83,12 +83,18 @@ impl Volumes {
 
     /// Returns whether the volume is a bind volume, or will become one for this mount.
     pub(crate) fn will_be_bind(&self, name: &str, mount: &Mount) -> bool {
+        self.future_bind_source(name, mount).is_some()
+    }
+
+    /// Returns the host path that will back the volume for this mount, if any.
+    pub(crate) fn future_bind_source(&self, name: &str, mount: &Mount) -> Option<PathBuf> {
         let recorded = self.recorded(name).unwrap_or_default();
         let options = match requested_options(mount) {
             Some(wanted) if recorded.declared || recorded.options.is_empty() => &wanted.options,
             _ => &recorded.options,
         };
-        volume::source(options).is_ok_and(|source| source.kind == Kind::Bind)
+        let source = volume::source(options).ok()?;
+        (source.kind == Kind::Bind).then(|| source.device.into())
     }
 
     /// Checks that accessing a stopped container's files would not change the volume for other

@@ -23,8 +23,12 @@ pub fn service_cgroup() -> Option<PathBuf> {
 }
 
 fn parse(cgroups: &str) -> Option<PathBuf> {
-    let mut paths = cgroups.lines().filter_map(|line| Some(line.split_once(":/")?.1));
-    paths.rfind(|path| path.ends_with(".service")).map(PathBuf::from)
+    let paths = cgroups.lines().filter_map(|line| Some(line.split_once(":/")?.1));
+    // With Delegate=, systemd runs ExecStopPost= in a child cgroup.
+    paths
+        .map(|path| path.trim_end_matches("/.control"))
+        .rfind(|path| path.ends_with(".service"))
+        .map(PathBuf::from)
 }
 
 /// Moves all other processes out of this process's systemd service, so that systemd does not report
@@ -67,7 +71,7 @@ mod tests {
     #[test]
     fn finds_the_service_on_v1_and_v2() {
         let service = Some(PathBuf::from("system.slice/shoal.service"));
-        assert_eq!(parse("0::/system.slice/shoal.service\n"), service);
+        assert_eq!(parse("0::/system.slice/shoal.service/.control\n"), service);
         assert_eq!(
             parse("2:cpuset:/\n1:name=systemd:/system.slice/shoal.service\n0::/\n"),
             service

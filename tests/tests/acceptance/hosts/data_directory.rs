@@ -133,3 +133,44 @@ fn reset_and_restore_work_after_the_record_is_cleared() {
     host.sh("agent --forget-data-dir; systemd-run -p Type=notify agent --restore /root/backup");
     until("the state is back", || host.ctl(&["secret", "ls"]), |all| all.stdout.contains("kept"));
 }
+
+#[test]
+#[ignore = "make acceptance"]
+fn purge_never_deletes_through_a_mounted_volume() {
+    let Some(lab) = SystemLab::new() else { return };
+    let hosts = lab.cluster(1, 0);
+    hosts[0].sh("ctl volume create -o type=tmpfs -o device=tmpfs share
+         ctl run -d -v share:/data busybox sleep 1000
+         share=/var/lib/shoal/volumes/share/_data
+         mount --bind $share /mnt; touch /mnt/kept
+         dpkg -r shoal; test ! -e $share/kept
+         mount --bind /mnt $share
+         dpkg -P shoal; test -e /mnt/kept");
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn containers_start_after_the_late_mount_of_a_host_path_and_stop_before_it() {
+    let Some(lab) = SystemLab::new() else { return };
+    let hosts = lab.cluster(1, 0);
+    let host = &hosts[0];
+    let until_task_waits = "until test -e /run/attached || ctl service ps --no-trunc db | \
+                            grep -q be.mounted; do sleep 0.5; done";
+    add_disk(host, "/mnt/data", "nofail", until_task_waits);
+    host.sh("touch /run/attached; systemctl start /mnt/data
+         mkdir /mnt/data/{db,volume}; touch /mnt/data/{,db/,volume/}file
+         ctl volume create -o type=none -o o=bind -o device=/mnt/data/volume backed
+         run='busybox tail -f /data/file' create='ctl service create --stop-grace-period 2s'
+         $create --name db --mount type=bind,source=/mnt/data/db,target=/data $run
+         $create --name app --mount type=volume,source=backed,target=/data $run
+         ctl run -d --name reader --restart always --stop-timeout 2 -v /mnt/data:/data:ro $run");
+
+    host.reboot();
+    assert_eq!(host.sh("cat /etc/running-at-unmount"), "");
+    host.wait_for_agent();
+    until("all containers run", || host.sh("pidof tail | wc -w || true"), |count| count == "3");
+    assert_eq!(host.sh("ctl inspect -f '{{.RestartCount}}' reader"), "0");
+    let tasks = host.sh("ctl service ps db; ctl service ps app");
+    assert!(!tasks.contains("Rejected") && !tasks.contains("Failed"), "{tasks}");
+    until("no alert remains", || host.ctl(&["status"]), |status| status.code == 0);
+}
