@@ -28,34 +28,45 @@ fn node_id(host: &System) -> String {
 
 #[test]
 #[ignore = "make acceptance"]
-fn agent_starts_after_a_late_mount_and_stops_before_it() {
-    let Some(lab) = SystemLab::new() else { return };
-    let configure = r#"sed -i '1i data-dir = "/mnt/my-disk/shoal"' /etc/shoal/agent.toml"#;
-    let link = "ln -s /mnt/my-disk/shoal /var/lib/shoal";
-    for (number, (mount_point, options, delay, setup)) in (1..).zip([
-        ("/var/lib/shoal", "_netdev", "sleep 3", "rmdir /srv/disk/shoal"),
-        ("/mnt/my-disk", "nofail", UNTIL_AGENT_WAITS, configure),
-        ("/mnt/my-disk", "_netdev,nofail", UNTIL_AGENT_WAITS, link),
-    ]) {
-        let host = lab.boot(number);
-        host.install();
-        add_disk(&host, mount_point, options, delay);
-        host.sh(setup);
-        host.start_agent();
-        assert_ne!(host.sh("find /srv/disk -name identity"), "", "the first start did not wait");
-        let before = node_id(&host);
-        host.import_images();
-        // The container ignores SIGTERM, which keeps the agent busy during the shutdown.
-        host.must(&["run", "-d", "--stop-timeout", "2", "busybox", "sleep", "1000"]);
-        host.sh("systemctl restart shoal; systemctl daemon-reload");
+fn agent_waits_for_a_slow_network_disk() {
+    check_late_mount("/var/lib/shoal", "_netdev", "sleep 3", "rmdir /srv/disk/shoal");
+}
 
-        for reboot in [System::soft_reboot, System::reboot] {
-            reboot(&host);
-            assert_eq!(host.sh("cat /etc/running-at-unmount"), "", "{options}");
-            assert_eq!(node_id(&host), before, "{options}");
-            assert_eq!(host.sh("systemctl show --value -p NRestarts shoal"), "0");
-            host.sh("ctl start $(ctl ps -aq)");
-        }
+#[test]
+#[ignore = "make acceptance"]
+fn agent_waits_for_the_parent_of_a_configured_directory() {
+    let configure = r#"sed -i '1i data-dir = "/mnt/my-disk/shoal"' /etc/shoal/agent.toml"#;
+    check_late_mount("/mnt/my-disk", "nofail", UNTIL_AGENT_WAITS, configure);
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn agent_waits_for_the_target_of_a_symlink() {
+    let link = "ln -s /mnt/my-disk/shoal /var/lib/shoal";
+    check_late_mount("/mnt/my-disk", "_netdev,nofail", UNTIL_AGENT_WAITS, link);
+}
+
+/// Checks that the agent always starts after the mount and stops before it.
+fn check_late_mount(mount_point: &str, options: &str, delay: &str, setup: &str) {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = lab.boot(1);
+    host.install();
+    add_disk(&host, mount_point, options, delay);
+    host.sh(setup);
+    host.start_agent();
+    assert_ne!(host.sh("find /srv/disk -name identity"), "", "the first start did not wait");
+    let before = node_id(&host);
+    host.import_images();
+    // The container ignores SIGTERM, which keeps the agent busy during the shutdown.
+    host.must(&["run", "-d", "--stop-timeout", "2", "busybox", "sleep", "1000"]);
+    host.sh("systemctl restart shoal; systemctl daemon-reload");
+
+    for reboot in [System::soft_reboot, System::reboot] {
+        reboot(&host);
+        assert_eq!(host.sh("cat /etc/running-at-unmount"), "", "{options}");
+        assert_eq!(node_id(&host), before, "{options}");
+        assert_eq!(host.sh("systemctl show --value -p NRestarts shoal"), "0");
+        host.sh("ctl start $(ctl ps -aq)");
     }
 }
 
