@@ -88,7 +88,11 @@ install_firewall_tool() {
 }
 
 # unpack ARCHIVE: unpacks an archive's top directory as ARCHIVE.d.
-unpack() { mkdir -p "$1.d" && tar -C "$1.d" --strip-components=1 -xof "$1"; }
+unpack() {
+    # BusyBox's tar may not detect compression.
+    case $1 in *.gz) flags=-xozf ;; *) flags=-xof ;; esac
+    mkdir -p "$1.d" && tar -C "$1.d" --strip-components=1 $flags "$1"
+}
 
 # install_package FILE: installs or upgrades a node, and keeps its configuration.
 install_package() {
