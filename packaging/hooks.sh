@@ -4,6 +4,15 @@
 # Detects a running systemd as sd_booted(3) does.
 with_systemd() { [ -d /run/systemd/system ]; }
 
+# Runs a command in the network and mount namespaces of the unit. rpm may run its scriptlets in
+# private ones (rpm-plugin-unshare(8)), where the agent would not find its rules and mounts.
+on_host() {
+    if with_systemd && [ "$(readlink /proc/1/ns/net /proc/1/ns/mnt)" != "$(readlink /proc/self/ns/net /proc/self/ns/mnt)" ]; then
+        set -- nsenter --target 1 --net --mount "$@"
+    fi
+    "$@"
+}
+
 # A first installation does not start the agent, because a host must be configured to join a cluster
 # before its agent first runs.
 after_install() {
@@ -25,7 +34,7 @@ after_upgrade() {
 before_remove() {
     if with_systemd; then systemctl disable --now shoal; fi
     # Stop the containers now, because they cannot be managed without the agent.
-    "$bin/agent" --end-containers
+    on_host "$bin/agent" --end-containers
 }
 
 after_remove() {
