@@ -58,9 +58,10 @@ impl Tasks {
                 continue;
             }
             let deadline = *progress.deadlines.entry(task.id.clone()).or_insert(deadline);
-            // A task that the managers shut down is always replaced.
-            let is_replaced = has_process && !status.is_unrepeatable(task.spec(), &task.ports);
-            let may_wait = has_managers && is_replaced && now < deadline;
+            // The managers do not answer for a task that they must not replace.
+            let is_final =
+                status.is_stopped_by_host() && status.is_unrepeatable(task.spec(), &task.ports);
+            let may_wait = has_managers && has_process && !is_final && now < deadline;
             let step = match may_wait && now < progress.handover_ends {
                 true => HostShutdownStep::HandOver,
                 false => HostShutdownStep::Stop,

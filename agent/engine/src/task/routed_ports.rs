@@ -85,6 +85,16 @@ impl PortWatcher {
     }
 }
 
+/// Returns a port on which a service's task accepts connections in its own network namespace.
+pub(super) async fn any_open(task: &Task, pid: u32) -> Option<RoutedPort> {
+    if task.job_iteration > 0 || task.networks.is_empty() {
+        return None;
+    }
+    let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;
+    let socket = sockets.iter().find(|socket| !socket.ip().is_loopback())?;
+    Some(RoutedPort { port: socket.port().into(), open: true, ..RoutedPort::default() })
+}
+
 /// Returns the state of `ports`, or `None` if the process has exited.
 async fn check(task: &Task, pid: u32, ports: &BTreeSet<u16>) -> Option<Vec<RoutedPort>> {
     let sockets = span::spawn_blocking(move || listeners(pid)).await.ok()?.ok()?;

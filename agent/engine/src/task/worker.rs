@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
-use super::routed_ports::PortWatcher;
+use super::routed_ports::{self, PortWatcher};
 use super::stop::stop;
 use super::{
     cleanup, container, events, fencing, host_shutdown, orphaned, startup, storage_reuse,
@@ -410,8 +410,7 @@ impl Worker {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
                 step = host_shutdown::next_step(&node, &id, self.status.host_shutdown()) => {
-                    self.status.set_host_shutdown(step);
-                    self.publish();
+                    self.report_host_shutdown(step).await;
                 }
                 found = ports.changed(&self.task, pid, &self.status.routed_ports), if is_running => {
                     self.status.routed_ports = found;
@@ -432,8 +431,7 @@ impl Worker {
         if matches!(end, StopReason::Shutdown) {
             // Record the cause first, in case the host does not wait for the exit.
             if self.is_host_stopping() {
-                self.status.set_host_shutdown(HostShutdownStep::Stop);
-                self.publish();
+                self.report_host_shutdown(HostShutdownStep::Stop).await;
             }
             tokio::select! {
                 () = node.ingress_drain.wait(&id, self.status.pid) => {}
@@ -488,6 +486,16 @@ impl Worker {
             self.report(TaskState::Running, message);
         }
         None
+    }
+
+    async fn report_host_shutdown(&mut self, step: HostShutdownStep) {
+        // An open port shows that the task is a server, even if no route uses the port.
+        if self.status.is_unrepeatable(self.task.spec(), &self.task.ports) {
+            let open = routed_ports::any_open(&self.task, self.status.pid).await;
+            self.status.routed_ports.extend(open);
+        }
+        self.status.set_host_shutdown(step);
+        self.publish();
     }
 
     fn is_host_stopping(&self) -> bool {

@@ -31,6 +31,9 @@ impl<'a> Cause<'a> {
     /// Explains why a task terminated.
     pub(super) fn of_task(task: &'a Task) -> Self {
         let status = &task.status;
+        if status.is_stopped_by_host() {
+            return Self::quoted("a host shutdown interrupted it");
+        }
         if status.error.is_empty() {
             return Self::quoted("its command exited with code 0");
         }

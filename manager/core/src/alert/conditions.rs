@@ -27,6 +27,7 @@ use super::planned::Interruptions;
 use super::{ProblemKey, key};
 use crate::ingress::health::Reports;
 use crate::network_path;
+use crate::node::shutdown::RETURN_TIMEOUT;
 use crate::settings::Settings;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store};
 use crate::text::truncate;
@@ -210,6 +211,9 @@ impl Scan<'_> {
             ];
             unknown.into_iter().for_each(|condition| self.keep(condition, node.id));
             if node.is_shutting_down() {
+                // The node may also hang while it is still connected.
+                let (text, step) = ("has not returned from its shutdown", "Check the host.");
+                self.report(NodeDown, subject(), text, step).grace_period = RETURN_TIMEOUT;
                 return;
             }
             // A joining node is down and has no description until its first session.

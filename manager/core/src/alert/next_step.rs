@@ -61,6 +61,7 @@ pub(super) fn not_restarted(task: &Task) -> String {
             "{restart}, and set `restart: always`. If it is meant to exit, set `deploy.mode: \
              replicated-job`."
         ),
+        TaskState::Shutdown => format!("{restart} if its command is safe to repeat."),
         _ => format!("{} {restart}.", exited(task)),
     }
 }

@@ -4,6 +4,7 @@
 //! task whose turn has come and waits briefly for the task's ordinary shutdown, which withdraws the
 //! endpoint first. A replicated task is evicted as in a drain.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -88,10 +89,9 @@ pub(super) fn was_interrupted<'a>(tasks: impl Iterator<Item = &'a Arc<Task>>) ->
     last.is_some_and(|task| task.status.is_stopped_by_host())
 }
 
-/// Returns the tasks that came before `task` in its slot.
-fn earlier<'a>(store: &'a Store, task: &Task) -> impl Iterator<Item = &'a Arc<Task>> {
-    let (slot, order) = (task.slot, task.order());
-    store.service_tasks(task.service).filter(move |old| old.slot == slot && old.order() < order)
+/// Returns whether `task` replaces a task that a host shutdown has stopped.
+fn is_replacement(store: &Store, task: &Task) -> bool {
+    was_interrupted(task.predecessors.iter().filter_map(|old| store.task(old.task)))
 }
 
 /// Describes what `own`, or else a new task, waits for in a slot that [`was_interrupted`].
@@ -115,7 +115,7 @@ pub(super) fn waiting_reason(
             && task.node.is_some()
             && task.state() < TaskState::Running
             && !store.is_lost(task)
-            && was_interrupted(earlier(store, task))
+            && is_replacement(store, task)
     };
     let all = dependencies(store, vec![service], |_| true);
     if all.contains_key(&service.id) {
@@ -133,11 +133,10 @@ pub(super) fn waiting_reason(
 /// Returns when to check [`is_still_needed`] and [`waiting_reason`] again.
 pub(super) fn recheck_at(store: &Store, service: &Service, now: SystemTime) -> Option<SystemTime> {
     let tasks = || store.service_tasks(service.id);
-    tasks().find(|task| task.status.is_stopped_by_host())?;
+    let stopped = tasks().filter(|task| task.status.is_stopped_by_host());
+    let slots: BTreeSet<_> = stopped.map(|task| task.slot).collect();
     let is_held = |task: &Task| {
-        task.desired == TaskState::Ready
-            && task.node.is_some()
-            && was_interrupted(earlier(store, task))
+        task.desired == TaskState::Ready && task.node.is_some() && slots.contains(&task.slot)
     };
     let mut live = tasks().filter(|task| task.is_live() && !store.is_lost(task));
     live.any(|task| is_due(store, task) || is_held(task)).then(|| now + CHECK_INTERVAL)
@@ -148,7 +147,8 @@ pub(crate) fn awaited_node<'a>(store: &'a Store, task: &Task) -> Option<&'a Arc<
     if task.node.is_some() {
         return None;
     }
-    let placed = earlier(store, task).filter(|old| old.node.is_some());
+    let placed =
+        store.service_tasks(task.service).filter(|old| old.slot == task.slot && old.node.is_some());
     let node = task.pinned_node.or_else(|| placed.max_by_key(|old| old.order())?.node);
     store.node(node?).filter(|node| node.is_shutting_down())
 }

@@ -172,3 +172,10 @@ fn time_without_the_host_does_not_fail_an_update() {
     }
     leader.assert_converged("updated");
 }
+
+#[test]
+fn shutdown_that_hangs_is_reported() {
+    let mut leader = shutting_down(&app(), 1);
+    assert_eq!(alerts_after(&mut leader, 599), NONE);
+    assert_eq!(alerts_after(&mut leader, 600), ["node_down"]);
+}
