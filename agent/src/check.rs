@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{bail, ensure};
-use shoal_findings::{Finding, HostCheck};
+use shoal_findings::{Finding, FindingSeverity, HostCheck};
 use shoal_network::{OVERLAY_PORT, Protocol};
 use shoal_proto::api::finding::report;
 use shoal_proto::net::WIREGUARD_PORT;
@@ -32,6 +32,10 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let mut findings = runtime.block_on(shoal_engine::check::host(dir));
     findings.extend(runtime.block_on(shoal_network::check_firewall(config.firewall, &ports)));
+    if !config.join.is_empty() {
+        let fatal = findings.iter_mut().filter(|one| isolates_node(one, config.listen.port()));
+        fatal.for_each(|finding| finding.set_severity(FindingSeverity::Error));
+    }
     if let Err(error) = check_data_dir(config) {
         let fix = "correct this, or set another data-dir in agent.toml";
         findings.push(HostCheck::Disk.error(format!("{error:#}"), fix));
@@ -41,6 +45,16 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{}", report(&findings).join("\n"))?;
     ensure!(!findings.iter().any(Finding::is_error), "this host has failed the check");
     Ok(())
+}
+
+/// Returns whether a firewall keeps other nodes from reaching this one. A cluster uses only one of
+/// the two UDP ports, and which one is unknown before the join.
+fn isolates_node(finding: &Finding, cluster_port: u16) -> bool {
+    let blocks =
+        |port: u16, protocol: &str| finding.blocked_ports.contains(&format!("{port}/{protocol}"));
+    finding.severity() == FindingSeverity::Warning
+        && (blocks(cluster_port, "tcp")
+            || blocks(OVERLAY_PORT, "udp") && blocks(WIREGUARD_PORT, "udp"))
 }
 
 /// Returns the error with which a starting agent would refuse its data directory.

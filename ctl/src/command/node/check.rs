@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use clap::Args;
 use shoal_proto::api::finding::report;
-use shoal_proto::v1::{CheckNodesRequest, CheckNodesResponse, Finding, FindingSeverity};
+use shoal_proto::v1::{
+    CheckNodesRequest, CheckNodesResponse, Finding, FindingSeverity, GetNodeRequest,
+};
 
 use crate::cli::all_nodes;
 use crate::client::Client;
@@ -30,7 +32,12 @@ pub(super) async fn run(client: &mut Client, args: Check) -> anyhow::Result<Exit
     let checked = client.stats.check_nodes(request).await?.into_inner();
     match args.format.as_str() {
         "json" => output::document(&output::api(&checked))?,
-        _ => print(&checked)?,
+        _ => {
+            print(&checked)?;
+            for error in &checked.node_errors {
+                print_last_report(client, &error.node_id).await?;
+            }
+        }
     }
     let code = all_nodes::report(&checked.node_errors);
     let is_healthy = findings(&checked).all(|one| one.severity() == FindingSeverity::Note);
@@ -77,4 +84,17 @@ fn print(checked: &CheckNodesResponse) -> anyhow::Result<()> {
         report(&node.findings).iter().try_for_each(|line| output::line(format!("  {line}")))?;
     }
     Ok(())
+}
+
+/// Prints the stored findings of a node that cannot be checked. They may explain why.
+async fn print_last_report(client: &mut Client, id: &str) -> anyhow::Result<()> {
+    let response = client.control.get_node(GetNodeRequest { node: id.to_owned() }).await;
+    let node = response.ok().and_then(|response| response.into_inner().node).unwrap_or_default();
+    let findings = node.status().findings();
+    if !findings.is_empty() {
+        output::line(format!("{} cannot be checked; it last reported:", node.spec().name))?;
+    }
+    findings
+        .iter()
+        .try_for_each(|one| output::line(format!("  {}: {}", one.severity().name(), one.summary())))
 }

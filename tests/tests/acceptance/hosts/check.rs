@@ -72,12 +72,20 @@ fn node_add_refuses_a_host_that_fails_its_check() {
     let add = || manager.ctl(&["node", "add", &format!("ssh://root@{}", new.address())]);
     let refused = add();
     assert!(refused.code == 1 && refused.stderr.contains("disk       error"), "{refused:?}");
+    new.sh("umount /var/lib/shoal; systemctl start firewalld");
+    let refused = add();
+    assert!(refused.code == 1 && refused.stderr.contains("--add-port=2377/tcp"), "{refused:?}");
     assert_eq!(manager.must(&["node", "ls", "-q"]).lines().count(), 1);
 
-    new.sh(&format!("umount /var/lib/shoal; {}", block("forward")));
+    new.sh(&format!("systemctl stop firewalld; {}", block("forward")));
     let joined = add();
     assert!(joined.code == 1 && joined.stderr.contains("has joined, but has failed"), "{joined:?}");
     new.sh("nft delete table inet other");
     let added = add();
     assert_eq!(added.code, 0, "{added:?}");
+
+    new.sh("systemctl start firewalld");
+    let check = || manager.ctl(&["node", "check", new.name()]).stdout;
+    let has_fix = |text: &String| text.contains("last reported") && text.contains("--add-port");
+    until("the unreachable node's findings are shown", check, has_fix);
 }
