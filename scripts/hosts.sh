@@ -114,7 +114,10 @@ enter() {
     pid=$(tr -d ' ' 2>/dev/null <"$root.pid") && group=$(sed -n 's/^0:://p' "/proc/$pid/cgroup") ||
         fail "host $number is not running"
     echo $BASHPID >"$(findmnt -nf -t cgroup2 -o TARGET)${group%/init.scope}/init.scope/cgroup.procs"
-    exec nsenter -t "$pid" -a env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin \
+    # A shutdown briefly stops all processes. nsenter would stop with its child and never continue,
+    # so a shell waits for the command instead.
+    exec nsenter -t "$pid" -a --no-fork /bin/sh -c '"$@"; exit' sh \
+        env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin \
         setpriv --bounding-set=-sys_module,-sys_time "$@"
 }
 
