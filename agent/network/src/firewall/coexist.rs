@@ -165,6 +165,12 @@ impl Coexist {
             firewalld::run(&Vec::from_iter(call.iter().map(String::as_str))).await?;
             tracing::info!("ran firewall-cmd {}", call.join(" "));
         }
+        // New entries are saved by the next check, for which no container start waits.
+        if (calls.is_empty() || traffic.families.is_empty())
+            && let Err(error) = firewalld::save(&self.names, traffic).await
+        {
+            tracing::info!(%error, "cannot update firewalld's permanent configuration");
+        }
         self.registered = state.filter(|_| calls.is_empty());
         Ok(!calls.is_empty())
     }

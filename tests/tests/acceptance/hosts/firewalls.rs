@@ -101,6 +101,11 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
         wait_for_traffic(&lab, worker, step);
         worker.sh("firewall-cmd --query-port=9000/tcp");
     }
+    // Containers do not depend on the agent to get through a reload.
+    let saved = || worker.sh("firewall-cmd --permanent --zone=trusted --list-interfaces");
+    until("the interfaces are saved", saved, |all| {
+        all.contains("sh00+") && all.contains("shoalvx-00")
+    });
     worker.reboot();
     wait_for_traffic(&lab, worker, "traffic passes after a reboot");
     let log = worker.journal();
@@ -120,7 +125,7 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
     manager.must(&["network", "check"]);
 
     worker.sh("dpkg -r shoal; firewall-cmd --query-port=443/tcp");
-    let zones = worker.sh("firewall-cmd --list-all-zones; cat /etc/firewalld/zones/*");
+    let zones = worker.sh("firewall-cmd --list-all-zones; cat /etc/firewalld/zones/*.xml");
     assert!(["sh00", "shoal", "32000"].iter().all(|own| !zones.contains(own)), "{zones}");
 }
 

@@ -7,7 +7,7 @@ use shoal_findings::{Finding, HostCheck};
 
 use super::firewalld::{self, Zones};
 use super::nft_parser::BaseChain;
-use super::ruleset::{Packet, Ruleset};
+use super::ruleset::{Field, Packet, Ruleset, subnet};
 use super::survey::Survey;
 use crate::model::desired::Protocol;
 use crate::model::firewall::Family;
@@ -16,8 +16,11 @@ use crate::model::traffic::{Listener, Purpose, Traffic};
 
 /// An address from RFC 5737 that stands for a client on the Internet.
 const EXTERNAL_CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 213);
-/// Maximum number of peers whose access is checked.
-const MAX_PEERS: usize = 256;
+/// Maximum number of peers or clients whose access is checked.
+const MAX_SOURCES: usize = 256;
+/// Prefixes of the interfaces on which only the host itself and its guests connect.
+const LOCAL_DEVICES: [&str; 8] =
+    ["lo", "sh", "docker", "br-", "podman", "virbr", "lxdbr", "incusbr"];
 /// Maximum number of ports in a finding, so that its command is not truncated.
 const MAX_PORTS: usize = 8;
 
@@ -30,6 +33,15 @@ pub(super) struct Diagnosis<'a> {
     pub(super) traffic: &'a Traffic,
     pub(super) zones: &'a Zones,
     pub(super) route_to: fn(Ipv4Addr) -> Option<Route>,
+}
+
+/// How a chain blocks a port.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Block {
+    /// The interface on which the blocked clients arrive.
+    device: String,
+    /// Whether some clients are allowed on all ports, as a load balancer or a VPN may be.
+    has_exceptions: bool,
 }
 
 /// The program with which the operator changes a chain.
@@ -158,7 +170,7 @@ impl Diagnosis<'_> {
 
     /// Returns one finding for each purpose whose IPv4 ports the input chain blocks.
     fn closed_ports(&self, tool: Tool<'_>, rules: &Ruleset, chain: &str) -> Vec<Finding> {
-        let mut closed: BTreeMap<(&str, String), Vec<&Listener>> = BTreeMap::new();
+        let mut closed: BTreeMap<(&str, Block), Vec<&Listener>> = BTreeMap::new();
         for listener in &self.traffic.listeners {
             let user = match listener.purpose {
                 Purpose::Cluster | Purpose::Vxlan => "other nodes need",
@@ -166,18 +178,29 @@ impl Diagnosis<'_> {
                 Purpose::Published => "a service publishes with the PROXY protocol",
                 Purpose::Agent => "the agent listens on",
             };
-            if let Some(device) = self.blocked_device(rules, chain, listener) {
-                closed.entry((user, device)).or_default().push(listener);
+            if let Some(block) = self.block(rules, chain, listener) {
+                closed.entry((user, block)).or_default().push(listener);
             }
         }
         let mut findings = Vec::new();
-        for ((user, device), mut listeners) in closed {
+        for ((user, Block { device, has_exceptions }), mut listeners) in closed {
             listeners.truncate(MAX_PORTS);
             let blocked_ports: Vec<String> = listeners.iter().map(ToString::to_string).collect();
             let problem =
                 format!("{} blocks {}, which {user}", tool.name(), blocked_ports.join(", "));
             let fix = self.open_command(tool, &device, &listeners);
+            if has_exceptions {
+                let problem = format!("{problem}, except for the clients that it trusts");
+                findings.push(
+                    HostCheck::Firewall.note(problem, format!("to admit all clients, {fix}")),
+                );
+                continue;
+            }
             let finding = match listeners[0].purpose {
+                // A site can do without plain HTTP. A failed ACME challenge has its own alert.
+                Purpose::Http if blocked_ports == ["80/tcp"] => {
+                    HostCheck::Firewall.note(problem, fix)
+                }
                 Purpose::Agent => HostCheck::Firewall.warning(problem, fix),
                 _ => HostCheck::Firewall.error(problem, fix),
             };
@@ -186,8 +209,8 @@ impl Diagnosis<'_> {
         findings
     }
 
-    /// Returns the interface on which the listener's clients arrive, if the chain drops them.
-    fn blocked_device(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<String> {
+    /// Returns how the chain blocks the listener's clients, if it does.
+    fn block(&self, rules: &Ruleset, chain: &str, listener: &Listener) -> Option<Block> {
         let toward = match listener.address {
             _ if listener.is_for_peers() => *self.traffic.peers.first()?,
             Some(IpAddr::V6(_)) => return None,
@@ -211,12 +234,30 @@ impl Diagnosis<'_> {
                 .traffic
                 .peers
                 .iter()
-                .take(MAX_PEERS)
+                .take(MAX_SOURCES)
                 .any(|peer| rules.drops(chain, &from(*peer))),
             // The operator may restrict a port to the LAN or to certain clients.
             false => rules.drops(chain, &from(local)) && !rules.opens_port(chain, &from(local)),
         };
-        is_blocked.then_some(device)
+        let has_exceptions = is_blocked
+            && !listener.is_for_peers()
+            && self.admits_any_client(rules, chain, from(local));
+        is_blocked.then_some(Block { device, has_exceptions })
+    }
+
+    /// Returns whether the packet passes from a source or an interface that the rules name. Other
+    /// nodes and local guests do not count as clients.
+    fn admits_any_client<'a>(&self, rules: &'a Ruleset, chain: &str, packet: Packet<'a>) -> bool {
+        let sources = rules.favored(Field::Source).into_iter().filter_map(subnet).filter(|net| {
+            let has_peer = self.traffic.peers.iter().any(|peer| net.contains(&IpAddr::V4(*peer)));
+            !has_peer && !net.addr().is_loopback()
+        });
+        let sources = sources.map(|net| Packet { source: Some(net.addr()), ..packet });
+        let mut devices = rules.favored(Field::InputDevice);
+        devices.retain(|device| !LOCAL_DEVICES.iter().any(|prefix| device.starts_with(*prefix)));
+        let devices =
+            devices.into_iter().map(|device| Packet { input_device: Some(device), ..packet });
+        devices.chain(sources).take(MAX_SOURCES).any(|one| !rules.drops(chain, &one))
     }
 
     fn open_command(&self, tool: Tool<'_>, device: &str, listeners: &[&Listener]) -> String {

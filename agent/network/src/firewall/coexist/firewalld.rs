@@ -1,4 +1,4 @@
-//! Registers the engine with firewalld's runtime configuration.
+//! Registers the engine with firewalld.
 //!
 //! The engine's interfaces join the zone `trusted`. A new zone would need a reload, which discards
 //! the operator's runtime rules. Ports that a proxy serves for containers are opened with rich
@@ -20,7 +20,7 @@ const BASE_PRIORITY: u16 = 32_000;
 /// TCP, UDP and SCTP. Numbers need no /etc/protocols.
 const OVERLAY_PROTOCOLS: [u8; 3] = [6, 17, 132];
 
-/// The runtime configuration of all zones.
+/// The configuration of all zones.
 #[derive(Debug, Default)]
 pub(super) struct Zones(Vec<Zone>);
 
@@ -44,7 +44,11 @@ impl Zone {
 
 impl Zones {
     pub(super) async fn list() -> Result<Self, NetworkError> {
-        let mut zones = Self::parse(&run(&["--list-all-zones"]).await?);
+        Self::list_with(&["--list-all-zones"]).await
+    }
+
+    async fn list_with(args: &[&str]) -> Result<Self, NetworkError> {
+        let mut zones = Self::parse(&run(args).await?);
         // Before version 2.0, the listing does not mark the default zone.
         if !zones.0.iter().any(|zone| zone.is_default) {
             let name = run(&["--get-default-zone"]).await?;
@@ -124,6 +128,20 @@ impl Zones {
         }
         calls
     }
+}
+
+/// Reconciles the permanent configuration of the zone `trusted`, so that a reload does not
+/// disconnect containers. Open ports are not saved, because they must not outlive their listeners.
+pub(super) async fn save(names: &InstanceNames, traffic: &Traffic) -> Result<(), NetworkError> {
+    let zones = Zones::list_with(&["--permanent", "--list-all-zones"]).await?;
+    for call in zones.changes(names, traffic) {
+        if call[0] == format!("--zone={TRUSTED_ZONE}") {
+            let mut args = Vec::from_iter(call.iter().map(String::as_str));
+            args.push("--permanent");
+            run(&args).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the engine's interfaces in firewalld's notation.

@@ -3,7 +3,7 @@
 //! Only common matches are understood. Any other match counts in the packet's favor, so a packet is
 //! reported as dropped only if that is certain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -111,6 +111,18 @@ impl Ruleset {
         self.traverse(chain, &packet, true) == Outcome::Accepted
     }
 
+    /// Returns the values of `field` that rules single out for anything but dropping.
+    pub(super) fn favored(&self, field: Field) -> BTreeSet<&str> {
+        let rules = self.0.values().flat_map(|chain| &chain.rules);
+        let conditions =
+            rules.filter(|rule| rule.verdict != Verdict::Drop).flat_map(|rule| &rule.conditions);
+        conditions
+            .filter(|one| one.field == field)
+            .flat_map(|one| &one.values)
+            .map(String::as_str)
+            .collect()
+    }
+
     /// Returns whether any rule is a strict reverse path filter.
     pub(super) fn has_strict_rp_filter(&self) -> bool {
         let rules = self.0.values().flat_map(|chain| &chain.rules);
@@ -163,13 +175,12 @@ impl Field {
         let is_device = |device: &str| {
             value.strip_suffix('*').map_or(device == value, |prefix| device.starts_with(prefix))
         };
-        let subnet = || value.parse().or_else(|_| value.parse::<IpAddr>().map(IpNet::from)).ok();
         Some(match self {
             Self::Family => (value == "ipv4") == (packet.family == Family::V4),
             Self::InputDevice => is_device(packet.input_device?),
             Self::OutputDevice => is_device(packet.output_device?),
-            Self::Source => subnet()?.contains(&packet.source?),
-            Self::Destination => subnet()?.contains(&packet.destination?),
+            Self::Source => subnet(value)?.contains(&packet.source?),
+            Self::Destination => subnet(value)?.contains(&packet.destination?),
             // Protocols are listed by number on a host without /etc/protocols.
             Self::Protocol => match packet.protocol {
                 Protocol::Tcp => matches!(value, "tcp" | "6"),
@@ -184,4 +195,9 @@ impl Field {
             Self::ReversePath | Self::Unknown => return None,
         })
     }
+}
+
+/// Parses a subnet or a single address.
+pub(super) fn subnet(value: &str) -> Option<IpNet> {
+    value.parse::<IpNet>().or_else(|_| value.parse::<IpAddr>().map(IpNet::from)).ok()
 }

@@ -59,8 +59,10 @@ fn iptables_port_is_reported_only_if_certainly_blocked() {
         ("-m state --state NEW -j ACCEPT", "2377/udp"),
         // A port that is open to some clients is the operator's choice.
         ("-s 198.51.100.0/24 -p tcp -m tcp --dport 443 -j ACCEPT", "2377/udp"),
-        ("-s 198.51.100.7/32 -j ACCEPT", "2377/udp 443/tcp"),
-        ("-i tailscale+ -j ACCEPT", "2377/udp 443/tcp"),
+        ("-s 198.51.100.7/32 -j ACCEPT", "2377/udp"),
+        ("-i tailscale+ -j ACCEPT", "2377/udp"),
+        ("-i docker0 -j ACCEPT", "2377/udp 443/tcp"),
+        ("-s 192.0.2.2/32 -j ACCEPT", "443/tcp"),
         ("-p tcp -j REJECT\n-A user -j ACCEPT", "443/tcp"),
         (r#"-m comment --comment "a \" -j ACCEPT b" -j DROP"#, "2377/udp 443/tcp"),
     ] {
