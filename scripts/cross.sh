@@ -8,6 +8,7 @@ cd "$(dirname "$0")/.."
 rust_version=1.94.0
 zig_packages=(ziglang==0.17.1 cargo-zigbuild==0.24.1)
 glibc_version=2.28
+export MACOSX_DEPLOYMENT_TARGET=13.0
 profile=${PROFILE:-release}
 mkdir -p target/cross
 home=$(realpath target/cross)
