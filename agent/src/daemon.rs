@@ -386,7 +386,7 @@ async fn close(config: &Config, node: &Node, tasks: &Tasks, standalone: &Standal
     tracing::info!("stopping; host cleanup is complete");
 }
 
-/// Kills all containers on this host and removes their networking, for uninstalling Shoal.
+/// Stops all containers on this host and removes their networking, for uninstalling Shoal.
 pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     // Containers outlive a data directory that was unmounted or deleted.
     let is_lost = host::data_record::verify(config).is_err();
@@ -399,6 +399,7 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
     let _run = dir_lock::acquire(&config.run_dir, 0o755, "--run-dir")?;
     let (runtime, network) = open_host(config).await?;
     let containers = runtime.list()?;
+    futures_util::future::join_all(containers.iter().map(|id| runtime.stop_gracefully(id))).await;
     // Continue with the other containers if one fails.
     let result: Vec<_> = containers.iter().map(|container| runtime.delete(container)).collect();
     let volumes = shoal_engine::unmount_volumes(&config.data_dir);
@@ -419,7 +420,8 @@ pub(crate) async fn end_containers(config: &Config) -> anyhow::Result<()> {
 pub(crate) async fn wait_for_data_dir(config: &Config) -> anyhow::Result<()> {
     check_privileges()?;
     host::data_mounts::wait(config).await?;
-    host::data_record::verify(config)
+    host::data_record::verify(config)?;
+    host::data_record::verify_path(config)
 }
 
 fn check_privileges() -> anyhow::Result<()> {

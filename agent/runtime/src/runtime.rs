@@ -1,6 +1,7 @@
 //! The agent's interface for managing all containers on the host.
 
 mod create;
+mod graceful_stop;
 mod shim_client;
 pub(crate) mod timed_pause;
 

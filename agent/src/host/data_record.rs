@@ -23,6 +23,7 @@ use shoal_findings::HostCheck;
 use crate::config::Config;
 use crate::host::data_mounts::possible_mount_points;
 use crate::host::data_version;
+use crate::host::identity::Identity;
 
 /// Holds one file per data directory. Unlike `/var`, `/etc` is never mounted late.
 const RECORDS_DIR: &str = "/etc/shoal/initialized";
@@ -34,6 +35,25 @@ const RECORDS_DIR: &str = "/etc/shoal/initialized";
 /// Returns an error with the remedy if the directory is empty or one of its mounts is missing.
 pub(crate) fn verify(config: &Config) -> anyhow::Result<()> {
     Records::of_host()?.verify(&normalized(config))
+}
+
+/// Checks that a mistyped or changed `data-dir` does not turn this host into a new node.
+///
+/// # Errors
+///
+/// Returns an error if the host's data directory is new while an earlier one still holds a node.
+pub(crate) fn verify_path(config: &Config) -> anyhow::Result<()> {
+    if !config.is_host_data_dir || !data_version::is_missing(&config.data_dir) {
+        return Ok(());
+    }
+    let Some(earlier) = Records::of_host()?.host_data_dir() else { return Ok(()) };
+    bail!(
+        "{} has no data, and this node's data is in {}; correct data-dir or move the data, or, to \
+         start as a new node, run \"{}\"",
+        config.data_dir.display(),
+        earlier.display(),
+        forget_command(&earlier)
+    )
 }
 
 /// Records that the data directory is initialized. A failure becomes a warning about the node.
@@ -99,10 +119,21 @@ impl Records {
         };
         bail!(
             "{} held this node's data, but {problem}; mount its disk, or, if the data is lost or \
-             was deleted or moved on purpose, run \"agent --forget-data-dir --data-dir {}\"",
+             was deleted or moved on purpose, run \"{}\"",
             data_dir.display(),
-            shell_word(data_dir)
+            forget_command(data_dir)
         )
+    }
+
+    /// Returns a directory that was recorded as the host's own, and holds a node or is not mounted.
+    fn host_data_dir(&self) -> Option<PathBuf> {
+        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let found = files.filter_map(|file| read(&file.path())).find(|record| {
+            let dir = &record.data_dir;
+            record.sibling_mount.is_none()
+                && (Identity::exists(dir) || self.missing_mount(dir, record).is_some())
+        });
+        found.map(|record| record.data_dir)
     }
 
     /// Returns a mount point that now shows the directory underneath, which may hold an old copy.
@@ -212,11 +243,11 @@ fn remove(file: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Quotes `path` for a shell, if necessary.
-fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    match text.chars().all(|one| one.is_alphanumeric() || "/._-".contains(one)) {
-        true => text.into_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+/// Returns the shell command that deletes the record of `data_dir`.
+fn forget_command(data_dir: &Path) -> String {
+    let mut path = data_dir.display().to_string();
+    if !path.chars().all(|one| one.is_alphanumeric() || "/._-".contains(one)) {
+        path = format!("'{}'", path.replace('\'', r"'\''"));
     }
+    format!("agent --forget-data-dir --data-dir {path}")
 }

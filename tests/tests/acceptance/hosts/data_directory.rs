@@ -134,7 +134,12 @@ fn reset_and_restore_work_after_the_record_is_cleared() {
     let first = node_id(&host);
     host.sh("echo value | ctl secret create kept -; ctl cluster backup /root/backup");
 
-    host.sh("systemctl stop shoal; cd /var/lib/shoal; rm -rf identity node raft ca");
+    host.sh(r#"systemctl stop shoal; sed -i '1i data-dir = "/srv/typo"' /etc/shoal/agent.toml"#);
+    let mistyped = host.try_sh("timeout 20 agent");
+    assert!(mistyped.stderr.contains("data is in /var/lib/shoal"), "{mistyped:#?}");
+    host.sh("sed -i 1d /etc/shoal/agent.toml");
+
+    host.sh("cd /var/lib/shoal; rm -rf identity node raft ca");
     host.sh("agent --forget-data-dir; rmdir /etc/shoal/initialized; systemctl start shoal");
     assert_ne!(node_id(&host), first);
 
@@ -147,14 +152,15 @@ fn reset_and_restore_work_after_the_record_is_cleared() {
 
 #[test]
 #[ignore = "make acceptance"]
-fn purge_never_deletes_through_a_mounted_volume() {
+fn purge_stops_containers_gracefully_and_spares_mounted_volumes() {
     let Some(lab) = SystemLab::new() else { return };
     let hosts = lab.cluster(1, 0);
     hosts[0].sh("ctl volume create -o type=tmpfs -o device=tmpfs share
-         ctl run -d -v share:/data busybox sleep 1000
+         ctl run -d -v share:/data --stop-signal USR1 busybox sh -c \
+             'save() { sleep 1; touch /data/saved; exit; }; trap save USR1; sleep 1000 & wait'
          share=/var/lib/shoal/volumes/share/_data
          mount --bind $share /mnt; touch /mnt/kept
-         dpkg -r shoal; test ! -e $share/kept
+         dpkg -r shoal; test ! -e $share/kept; test -e /mnt/saved
          mount --bind /mnt $share
          dpkg -P shoal; test -e /mnt/kept");
 }
