@@ -233,7 +233,11 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
         // A client may have started a container in the meantime.
         host_shutdown.stop_containers().await;
     } else {
-        close(&config, &node, &*tasks.lock().await, &standalone).await;
+        let tasks = tasks.lock().await;
+        if result.is_ok() && !tasks.is_idle() {
+            node.statuses.record_clean_stop();
+        }
+        close(&config, &node, &tasks, &standalone).await;
     }
     node.log_shipper.shutdown().await;
     result.map(|()| if restart.is_cancelled() { Exit::Restart } else { Exit::Stop })

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use shoal_core::node::shutdown::{is_handed_over, suspends_quorum};
+use shoal_core::node_shutdown::{is_handed_over, suspends_quorum};
 use shoal_engine::{Node, StandaloneContainers, Tasks};
 use shoal_runtime::uptime;
 use tokio::sync::Mutex;

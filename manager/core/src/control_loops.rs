@@ -11,6 +11,7 @@ use shoal_proto::{ServiceId, StackId, VolumeId};
 
 use crate::allocator::Allocator;
 use crate::clock_random::{Context, earliest};
+use crate::node_shutdown;
 use crate::orchestrator::{self, LeaderState};
 use crate::payload_version;
 use crate::scheduler::Scheduler;
@@ -53,6 +54,8 @@ pub struct Control {
     has_old_payloads: bool,
     /// Whether the last run skipped the services, because a recovery held their tasks.
     was_held: bool,
+    /// The uptime of the first run, while placement waits for the hosts of a cluster that boots.
+    booted_at: Option<Duration>,
 }
 
 /// The result of one run of the control loops.
@@ -72,6 +75,7 @@ impl Control {
         let mut control = Self {
             batch_limit: MAX_BATCH_SIZE,
             was_held: false,
+            booted_at: None,
             allocator: Allocator::default(),
             services: BTreeSet::new(),
             stacks: BTreeSet::new(),
@@ -248,6 +252,12 @@ impl Control {
     /// changes fail to commit.
     pub fn run(&mut self, store: &Store, uptime: Duration, context: &mut Context<'_>) -> Pass {
         self.leader_state.observe(store, uptime);
+        if self.ran_at == SystemTime::UNIX_EPOCH && node_shutdown::suspends_quorum(store) {
+            self.booted_at = Some(uptime);
+        }
+        let since_boot = self.booted_at.map(|at| uptime.saturating_sub(at));
+        let boot_delay = since_boot.and_then(|time| node_shutdown::placement_delay(store, time));
+        self.booted_at = self.booted_at.filter(|_| boot_delay.is_some());
         let is_held = store.holds_tasks();
         if std::mem::replace(&mut self.was_held, is_held) && !is_held {
             self.resync(store);
@@ -299,8 +309,11 @@ impl Control {
         self.allocator.run(&view.store, context, &mut changes);
         view.stage(changes);
         let mut changes = Changes::default();
-        let retry_at =
-            if is_held { None } else { self.scheduler.run(&view.store, context, &mut changes) };
+        let retry_at = match boot_delay {
+            _ if is_held => None,
+            Some(delay) => Some(context.now + delay),
+            None => self.scheduler.run(&view.store, context, &mut changes),
+        };
         let placed = view.decided.len();
         view.stage(changes);
         let mut changes = Changes::default();

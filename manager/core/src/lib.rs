@@ -27,6 +27,7 @@ pub mod network;
 mod network_change;
 pub mod network_path;
 pub mod node;
+pub mod node_shutdown;
 pub mod orchestrator;
 mod payload_version;
 pub mod placement;

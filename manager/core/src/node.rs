@@ -4,7 +4,6 @@ mod description;
 mod logs;
 mod overlay_address;
 mod reclaim;
-pub mod shutdown;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};

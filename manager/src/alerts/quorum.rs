@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use shoal_core::alert::outbox::{self, Batch};
 use shoal_core::alert::{quorum_lost, silence};
-use shoal_core::node::shutdown;
+use shoal_core::node_shutdown;
 use shoal_core::store::{Alert, Notifier};
 use shoal_proto::AlertId;
 use shoal_proto::api::time::timestamp;
@@ -34,8 +34,8 @@ fn grace_period(raft: &Raft) -> Duration {
     let node = store.nodes().find(|node| node.raft_id.is_some_and(|id| id.get() == own));
     // The first manager that shut down has not seen the announcements of the others.
     let is_planned =
-        node.is_some_and(|node| node.is_shutting_down()) || shutdown::suspends_quorum(&store);
-    if is_planned { shutdown::RETURN_TIMEOUT } else { GRACE_PERIOD }
+        node.is_some_and(|node| node.is_shutting_down()) || node_shutdown::suspends_quorum(&store);
+    if is_planned { node_shutdown::RETURN_TIMEOUT } else { GRACE_PERIOD }
 }
 
 /// Returns this manager's alert, or `None` if it is joining or leaving and so has no vote.

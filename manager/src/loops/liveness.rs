@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_core::node::{self, shutdown};
 use shoal_core::settings::Settings;
 use shoal_core::store::{Change, Changes, Store};
+use shoal_core::{node, node_shutdown};
 use shoal_proto::NodeId;
 use shoal_proto::v1::NodeState;
 
@@ -37,7 +37,7 @@ impl LivenessLoop {
     pub(super) fn new(env: &Arc<dyn Environment>, extra_grace: Duration) -> Self {
         env.liveness().lock().reset(awaited_nodes(&env.raft().store()), env.uptime() + extra_grace);
         let store = env.raft().store();
-        let (unseen, booting_until) = match shutdown::suspends_quorum(&store) {
+        let (unseen, booting_until) = match node_shutdown::suspends_quorum(&store) {
             true => (awaited_nodes(&store).collect(), env.uptime() + BOOT_TIMEOUT),
             false => (BTreeSet::new(), Duration::ZERO),
         };
@@ -72,7 +72,7 @@ impl Loop for LivenessLoop {
         let known = nodes.iter().filter_map(|id| latest.node(*id));
         for old in known.filter(|node| node.status.state() != NodeState::Down) {
             let new = match self.unseen.remove(&old.id) && old.is_connected() {
-                true => node::marked_down(&shutdown::presumed(old), context.now),
+                true => node::marked_down(&node_shutdown::presumed(old), context.now),
                 false => node::marked_down(old, context.now),
             };
             node::record_changes(old, new, context, &mut changes);
@@ -80,7 +80,7 @@ impl Loop for LivenessLoop {
         for old in latest.nodes().filter(|node| node.is_shutting_down()) {
             if now.uptime >= self.booting_until
                 && !back.contains(&old.id)
-                && let Some(new) = shutdown::overdue(old, context.now)
+                && let Some(new) = node_shutdown::overdue(old, context.now)
             {
                 node::record_changes(old, new, context, &mut changes);
             }

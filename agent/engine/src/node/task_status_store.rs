@@ -17,11 +17,15 @@ use super::StateFiles;
 use super::state_files::SAVE_RETRY_INTERVAL;
 
 const ASSIGNMENTS: &str = "assignments";
+/// A file that exists from a clean stop of the agent until its next start.
+const CLEAN_STOP: &str = "clean-stop";
 
 pub struct StatusStore {
     own: StateFiles,
     tasks: StateFiles,
     has_lost_assignments: bool,
+    /// Whether the previous agent stopped cleanly and left its tasks running.
+    pub(crate) follows_clean_stop: bool,
     assignments: Mutex<Arc<Assignments>>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
     /// Pending writes. The lock is held while writing.
@@ -50,6 +54,7 @@ impl StatusStore {
             Some((task, status))
         };
         Ok(Self {
+            follows_clean_stop: own.read(CLEAN_STOP).is_some() && own.remove(CLEAN_STOP).is_ok(),
             has_lost_assignments: matches!(assignments, Some(None)),
             assignments: Mutex::new(Arc::new(assignments.flatten().unwrap_or_default())),
             statuses: Mutex::new(tasks.names()?.into_iter().filter_map(status).collect()),
@@ -69,6 +74,12 @@ impl StatusStore {
     /// Returns whether the assignments file existed but was unreadable, as after a power failure.
     pub fn has_lost_assignments(&self) -> bool {
         self.has_lost_assignments
+    }
+
+    /// Records that the agent stops on request, so that a reboot before its next start is planned.
+    pub fn record_clean_stop(&self) {
+        // Without the record, such a reboot counts as a crash.
+        let _ = self.own.save(CLEAN_STOP, b"1");
     }
 
     /// Updates and saves the assignments.

@@ -350,6 +350,9 @@ impl Worker {
                 "the agent stopped while the container was starting".to_owned(),
                 137,
             )),
+            Err(RuntimeError::Missing(_)) if self.node.statuses.follows_clean_stop => {
+                Ok(StopReason::Interrupted(None))
+            }
             Ok(ContainerState::Dead) | Err(RuntimeError::Missing(_)) => Ok(ended(None)),
             Err(error) => Err(TaskError::Failed(error.to_string(), 137)),
         }

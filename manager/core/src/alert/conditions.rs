@@ -27,7 +27,7 @@ use super::planned::Interruptions;
 use super::{ProblemKey, key};
 use crate::ingress::health::Reports;
 use crate::network_path;
-use crate::node::shutdown::RETURN_TIMEOUT;
+use crate::node_shutdown::RETURN_TIMEOUT;
 use crate::settings::Settings;
 use crate::store::{Alert, Certificate, Meta, Node, Service, Store};
 use crate::text::truncate;

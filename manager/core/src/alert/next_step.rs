@@ -146,6 +146,7 @@ pub(super) fn unschedulable(store: &Store, task: &Task) -> String {
         None => capacity(task).map_or(see_error, str::to_owned),
     };
     match volume {
+        _ if nodes.iter().any(|node| node.is_shutting_down()) => step,
         Some(volume) if nodes.iter().any(|node| node.status.state() == NodeState::Down) => {
             format!("{step} {}", lost_data(store, volume))
         }

@@ -9,14 +9,18 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::ServiceId;
-use shoal_proto::v1::{HostShutdownStep, TaskState};
+use shoal_proto::api::time::{abs_diff, system_time};
+use shoal_proto::v1::{DependencyCondition, HostShutdownStep, TaskState};
 
 use super::run_state::dependencies;
 use super::{dependency, stop};
 use crate::clock_random::Context;
+use crate::ingress::health::ready_tasks;
 use crate::store::{Changes, Node, Service, ServiceMode, Store, Task};
 
 pub(super) const STOP_REASON: &str = "host shutdown";
+/// How long a task waits for a dependency whose host has not returned.
+const DEPENDENCY_HOST_TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval between checks of other services, whose events do not queue the waiting service.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -102,14 +106,18 @@ pub(super) fn waiting_reason(
     store: &Store,
     service: &Service,
     own: Option<&Task>,
+    now: SystemTime,
 ) -> Option<String> {
     if service.spec.depends_on.is_empty() {
         return None;
     }
     // A task cannot be held back once it has been assigned.
-    if own.is_none_or(|task| task.node.is_none()) {
+    let Some((own, host)) = own.and_then(|task| Some((task, store.node(task.node?)?))) else {
         return Some("waiting for a node".to_owned());
-    }
+    };
+    let created = system_time(&own.meta.created_at);
+    let booted = system_time(&host.status.changed_at.unwrap_or_default());
+    let may_await_host = abs_diff(now, created.max(booted)) < DEPENDENCY_HOST_TIMEOUT;
     let is_returning = |task: &Arc<Task>| {
         task.is_live()
             && task.node.is_some()
@@ -123,9 +131,14 @@ pub(super) fn waiting_reason(
     }
     let mut declared = all.into_values().chain([service]).flat_map(|one| &one.spec.depends_on);
     let awaited = declared.find(|one| {
-        let other = store.service_by_name(&one.service);
-        other.is_some_and(|other| store.service_tasks(other.id).any(is_returning))
-            && !dependency::is_met(store, one)
+        let Some(other) = store.service_by_name(&one.service) else { return false };
+        let tasks = || store.service_tasks(other.id);
+        // A task that has moved to a running host may be useful without its dependency.
+        let is_away = may_await_host
+            && (booted > created || one.condition() == DependencyCondition::Healthy)
+            && ready_tasks(store, other).next().is_none()
+            && tasks().any(|task| task.is_live() && awaited_node(store, task).is_some());
+        is_away || tasks().any(is_returning) && !dependency::is_met(store, one)
     });
     awaited.map(dependency::waiting_reason)
 }

@@ -261,11 +261,16 @@ impl Run<'_> {
         self.fill(slot, node, tasks, context, changes);
     }
 
-    fn waits_for(&self, task: Option<&Task>, slot: &[&Arc<Task>]) -> Option<String> {
+    fn waits_for(
+        &self,
+        task: Option<&Task>,
+        slot: &[&Arc<Task>],
+        now: SystemTime,
+    ) -> Option<String> {
         let unmet = self.unmet.map(str::to_owned);
         if unmet.is_none()
             && host_shutdown::was_interrupted(slot.iter().copied())
-            && let Some(reason) = host_shutdown::waiting_reason(self.store, self.service, task)
+            && let Some(reason) = host_shutdown::waiting_reason(self.store, self.service, task, now)
         {
             return Some(reason);
         }
@@ -279,7 +284,7 @@ impl Run<'_> {
         context: &Context<'_>,
         changes: &mut Changes,
     ) {
-        let waiting_for = self.waits_for(Some(task), slot).unwrap_or_default();
+        let waiting_for = self.waits_for(Some(task), slot, context.now).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
         // Never hold back a task that was already released.
         if task.desired < TaskState::Running
@@ -334,7 +339,7 @@ impl Run<'_> {
         if let Some(until) = not_before {
             delay_start(&mut task, last, until);
         }
-        if let Some(reason) = self.waits_for(None, tasks) {
+        if let Some(reason) = self.waits_for(None, tasks, context.now) {
             task.desired = TaskState::Ready;
             task.waiting_for = reason;
         }

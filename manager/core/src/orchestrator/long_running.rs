@@ -487,8 +487,12 @@ impl SlotPass<'_> {
             return Some(reason.to_owned());
         }
         if host_shutdown::was_interrupted(self.tasks.iter().copied())
-            && let Some(reason) =
-                host_shutdown::waiting_reason(self.pass.store, self.pass.service, own)
+            && let Some(reason) = host_shutdown::waiting_reason(
+                self.pass.store,
+                self.pass.service,
+                own,
+                self.pass.now,
+            )
         {
             return Some(reason);
         }

@@ -280,7 +280,7 @@ impl TaskGroup {
         let remedy = "drain the node to start without them";
         let state = match (node.status.state(), node.spec.availability()) {
             (_, NodeAvailability::Drain) => return None,
-            _ if node.is_shutting_down() => format!("shut down; {remedy}"),
+            _ if node.is_shutting_down() => "shut down".to_owned(),
             (NodeState::Unknown, _) => "not connected yet".to_owned(),
             (NodeState::Ready, NodeAvailability::Active) => {
                 format!("unschedulable ({})", node.condition()?)

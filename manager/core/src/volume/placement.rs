@@ -59,6 +59,9 @@ impl Requirement {
         let record = store.volume(self.record?).filter(|record| !record.is_unwritten())?;
         let name = &self.name;
         Some(match node.status.state() {
+            _ if node.is_shutting_down() => {
+                "the host was shut down, and the task returns with it".to_owned()
+            }
             NodeState::Ready if record.storage.backup_only => return None,
             NodeState::Ready if record.is_path() => {
                 format!("to run elsewhere, copy it and run \"ctl volume adopt {name} --node NODE\"")

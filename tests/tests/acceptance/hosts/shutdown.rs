@@ -99,12 +99,14 @@ fn single_node_stops_in_order_and_everything_returns() {
         let codes = host.sh("ctl ps -a | grep -v idle | grep -o 'Exited ([0-9]*)' | sort -u");
         assert_eq!(codes, "Exited (0)");
     }
-    // systemd itself stops the containers of a stopped agent, and /run keeps their exit codes.
-    let old = host.sh("ctl stack ps -q app; systemctl stop shoal").lines().count();
-    host.soft_reboot();
-    let count = || host.ctl(&["stack", "ps", "-q", "app"]).stdout.lines().count();
-    until("the tasks are replaced", count, |count| *count == old + 2);
-    assert_recovered(host, 1, 2);
+    // systemd itself stops the containers of a stopped agent.
+    for reboot in [System::soft_reboot, System::reboot] {
+        let old = host.sh("ctl stack ps -q app; systemctl stop shoal").lines().count();
+        reboot(host);
+        let count = || host.ctl(&["stack", "ps", "-q", "app"]).stdout.lines().count();
+        until("the tasks are replaced", count, |count| *count == old + 2);
+        assert_recovered(host, 1, 2);
+    }
 }
 
 #[test]
@@ -166,9 +168,10 @@ fn worker_stops_in_order_after_its_only_manager() {
     let nodes = || manager.ctl(&["node", "ls"]).stdout;
     until("the worker is awaited", nodes, |nodes| nodes.contains("Down (host shutdown)"));
     worker.power_on();
-    let stopped = || manager.sh("ctl stack ps app --format '{{.CurrentState}}'");
-    until("the stops are reported", stopped, |tasks| tasks.matches("Shutdown").count() == 2);
+    let stopped = || manager.sh("ctl stack ps app");
+    until("the stops are reported", stopped, |tasks| tasks.matches("host shutdown").count() == 2);
     assert!(manager.sh("ctl service logs app_web").contains("saved"));
-    until("the tasks return", stopped, |tasks| tasks.matches("Running").count() == 2);
+    let services = || manager.sh("ctl service ls");
+    until("the tasks return", services, |services| services.matches("1/1").count() == 2);
     assert!(!manager.sh("ctl events --since 1h --until 0s").contains("node_down"));
 }

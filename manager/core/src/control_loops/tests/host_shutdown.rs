@@ -6,7 +6,8 @@ use shoal_proto::v1::{RestartCondition, ServiceSpec, UpdateState};
 use super::run_state::{job, step, steps};
 use super::*;
 use crate::alert::Evaluator;
-use crate::node::{Registration, marked_down, registered, shutdown};
+use crate::node::{Registration, marked_down, registered};
+use crate::node_shutdown;
 use crate::orchestrator::counts;
 use crate::store::Node;
 
@@ -18,7 +19,7 @@ fn shutting_down(spec: &StackSpec, nodes: u128) -> Leader {
     leader.deploy(spec);
     steps(&mut leader);
     (2..=nodes).for_each(|number| leader.put(node(number)));
-    change_host(&mut leader, |host, _| shutdown::presumed(host));
+    change_host(&mut leader, |host, _| node_shutdown::presumed(host));
     leader
 }
 
@@ -57,7 +58,7 @@ fn alerts_after(leader: &mut Leader, seconds: u64) -> Vec<String> {
     let mut evaluator = Evaluator::default();
     for seconds in [0, seconds] {
         leader.cluster.now += Duration::from_secs(seconds);
-        change_host(leader, |host, now| shutdown::overdue(host, now).unwrap_or(host.clone()));
+        change_host(leader, |host, now| node_shutdown::overdue(host, now).unwrap_or(host.clone()));
         let (next, changes) = leader.cluster.propose(|store, context, changes| {
             evaluator.run(store, &Default::default(), context, changes)
         });
@@ -71,7 +72,7 @@ fn alerts_after(leader: &mut Leader, seconds: u64) -> Vec<String> {
 fn clients_stop_first_and_start_last_through_three_reboots() {
     let mut leader = shutting_down(&app(), 1);
     for _ in 0..3 {
-        change_host(&mut leader, |host, _| shutdown::presumed(host));
+        change_host(&mut leader, |host, _| node_shutdown::presumed(host));
         report(&mut leader, HandOver, TaskState::Running);
         assert_eq!(steps(&mut leader), ["-web", "-db"]);
         assert_eq!(alerts_after(&mut leader, 30), NONE);
@@ -178,4 +179,34 @@ fn shutdown_that_hangs_is_reported() {
     let mut leader = shutting_down(&app(), 1);
     assert_eq!(alerts_after(&mut leader, 599), NONE);
     assert_eq!(alerts_after(&mut leader, 600), ["node_down"]);
+}
+
+#[test]
+fn client_waits_a_limited_time_for_the_host_of_its_database() {
+    for returns in [true, false] {
+        let mut leader = shutting_down(&app(), 2);
+        report(&mut leader, Stop, TaskState::Shutdown);
+        assert_eq!(steps(&mut leader), NONE);
+        if returns {
+            boot(&mut leader);
+            assert_eq!(steps(&mut leader), ["+db", "+web"]);
+        } else {
+            leader.cluster.now += Duration::from_secs(180);
+            assert_eq!(steps(&mut leader), ["+web"]);
+        }
+    }
+}
+
+#[test]
+fn first_host_to_boot_does_not_get_all_tasks() {
+    let mut leader = shutting_down(&only("web", |_| {}), 1);
+    let manager = Node { raft_id: std::num::NonZeroU64::new(1), ..node(2) };
+    leader.put(node_shutdown::presumed(&manager));
+    report(&mut leader, Stop, TaskState::Shutdown);
+    leader.control = Control::new(&leader.cluster.store);
+    step(&mut leader);
+    leader.put(manager);
+    assert_eq!(steps(&mut leader), NONE);
+    leader.cluster.now += Duration::from_secs(30);
+    assert_eq!(steps(&mut leader), ["+web"]);
 }

@@ -10,10 +10,25 @@ use shoal_proto::NodeId;
 use shoal_proto::api::time::{abs_diff, system_time};
 use shoal_proto::v1::{NodeCondition, NodeState, TaskState};
 
+use crate::settings::Settings;
 use crate::store::{Node, Store};
 
 /// How long a node may stay down after a host shutdown before it counts as failed.
 pub const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long placement waits for the other hosts after the managers have returned from a shutdown.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns how much longer to delay placement, `elapsed` after the managers have returned from a
+/// shutdown. The first host to boot would otherwise get all tasks.
+pub(crate) fn placement_delay(store: &Store, elapsed: Duration) -> Option<Duration> {
+    store.nodes().nth(1)?;
+    let limit = match store.nodes().any(|node| node.is_shutting_down()) {
+        true => PLACEMENT_TIMEOUT,
+        // A node that could not announce its shutdown appears ready until it times out.
+        false => Settings::from_store(store).node_down_after + Duration::from_secs(1),
+    };
+    limit.min(PLACEMENT_TIMEOUT).checked_sub(elapsed).filter(|left| !left.is_zero())
+}
 
 /// Returns the node as an ordinary failed node, if it has not returned from a shutdown in time.
 #[must_use]
