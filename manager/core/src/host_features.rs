@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::NetworkId;
-use shoal_proto::v1::{Finding, FindingSeverity, HostFeature, NetworkSpec, TaskSpec};
+use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, HostFeature, NetworkSpec, TaskSpec};
 
 use crate::store::{Node, Store};
 use crate::text::truncate;
@@ -71,9 +71,28 @@ pub(crate) fn name_nodes(nodes: &[&Node]) -> String {
     }
 }
 
-/// Summarizes the findings that raise no alert, for the cluster's status.
+/// Returns the features that the cluster's services, backups and encryption need.
+fn in_use(store: &Store) -> BTreeSet<HostFeature> {
+    let mut used = BTreeSet::new();
+    for service in store.services() {
+        used.extend(required(store, service.spec.task(), &BTreeMap::new()));
+    }
+    let config = store.cluster().and_then(|cluster| cluster.state.backup.as_ref());
+    let mut volumes = store.stacks().flat_map(|stack| &stack.spec.volumes);
+    if config.is_some_and(|config| config.policy.is_some())
+        || volumes.any(|volume| volume.backup.as_ref().is_some_and(|policy| !policy.disabled))
+    {
+        used.insert(HostFeature::Restic);
+    }
+    used.extend(crate::encryption::is_on(store).then_some(HostFeature::Wireguard));
+    used
+}
+
+/// Summarizes the findings that raise no alert, for the cluster's status. Unused features are
+/// omitted, except for cgroup controllers, which also measure usage.
 #[must_use]
 pub fn status_notes(store: &Store) -> Vec<String> {
+    let used = in_use(store);
     let mut groups: BTreeMap<String, Vec<&Node>> = BTreeMap::new();
     for node in store.nodes().filter(|node| node.is_connected()) {
         let (mut missing, mut texts) = (Vec::new(), BTreeSet::new());
@@ -82,7 +101,10 @@ pub fn status_notes(store: &Store) -> Vec<String> {
         {
             match note.feature() {
                 HostFeature::Unspecified => texts.extend([note.problem.clone()]),
-                feature => missing.push(feature.description()),
+                feature if note.check() == HostCheck::Cgroups || used.contains(&feature) => {
+                    missing.push(feature.description())
+                }
+                _ => {}
             }
         }
         texts.extend((!missing.is_empty()).then(|| format!("missing {}", missing.join(", "))));
@@ -96,8 +118,6 @@ pub fn status_notes(store: &Store) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::HostCheck;
-
     use super::*;
     use crate::testing::{Cluster, node};
 
@@ -109,15 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_lack_the_same_features_share_a_note() {
+    fn nodes_share_a_note_that_omits_unused_features() {
         let mut cluster = Cluster::default();
         for mut node in (1..=5).map(node) {
             let note = |feature| HostCheck::Programs.note("", "").lacking(feature);
-            node.status.warnings.get_or_insert_default().findings =
-                vec![note(HostFeature::Git), note(HostFeature::Restic)];
+            node.status.warnings.get_or_insert_default().findings = vec![
+                note(HostFeature::Git),
+                HostCheck::Cgroups.note("", "").lacking(HostFeature::Cpusets),
+            ];
             cluster.put(node);
         }
         let notes = status_notes(&cluster.store);
-        assert!(notes.len() == 1 && notes[0].contains("2 more: missing git, restic"), "{notes:?}");
+        assert!(notes.len() == 1 && notes[0].contains("2 more: missing cpusets;"), "{notes:?}");
     }
 }

@@ -44,9 +44,10 @@ fn missing_features_show_in_the_status_and_warn_the_deploy() {
         "{checked}"
     );
     let status = || host.ctl(&["status"]).stdout;
-    let shown = until("the status has a note", status, |text| text.contains("restic"));
-    assert!(shown.contains("memory limits"), "{shown}");
-    assert!(host.must(&["info"]).contains("memory limits are ignored"));
+    let shown = until("the status has a note", status, |text| text.contains("memory limits"));
+    assert!(!shown.contains("restic"), "{shown}");
+    let info = || host.must(&["info"]);
+    until("the info lists the unused feature", info, |text| text.contains("restic"));
 
     host.write("/srv/app.yml", "services:\n  web: {image: hello, mem_limit: 64m}\n");
     for command in [
@@ -59,7 +60,7 @@ fn missing_features_show_in_the_status_and_warn_the_deploy() {
     }
     host.sh("mv /srv/restic /usr/bin");
     host.ctl(&["node", "check"]);
-    until("the note is gone", status, |text| !text.contains("restic"));
+    until("the note is gone", info, |text| !text.contains("restic"));
 }
 
 #[test]

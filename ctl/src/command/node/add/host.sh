@@ -81,7 +81,7 @@ test_host() {
     local output
     # Release 0.1 has no such option.
     agent --help | grep -q -- --check || return 0
-    step "testing the host"
+    step "running agent --check"
     if output=$(agent --check --join "${managers%% *}" 2>&1 </dev/null); then
         grep -A1 --no-group-separator '^[a-z]* *warning: ' <<<"$output" >&2 || true
         return
