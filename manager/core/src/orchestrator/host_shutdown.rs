@@ -125,6 +125,11 @@ pub(super) fn waiting_reason(
             && !store.is_lost(task)
             && is_replacement(store, task)
     };
+    let is_unplaced = |task: &Arc<Task>| {
+        task.is_live()
+            && task.node.is_none()
+            && (is_replacement(store, task) || awaited_node(store, task).is_some())
+    };
     let all = dependencies(store, vec![service], |_| true);
     if all.contains_key(&service.id) {
         return None;
@@ -137,7 +142,7 @@ pub(super) fn waiting_reason(
         let is_away = may_await_host
             && (booted > created || one.condition() == DependencyCondition::Healthy)
             && ready_tasks(store, other).next().is_none()
-            && tasks().any(|task| task.is_live() && awaited_node(store, task).is_some());
+            && tasks().any(is_unplaced);
         is_away || tasks().any(is_returning) && !dependency::is_met(store, one)
     });
     awaited.map(dependency::waiting_reason)
