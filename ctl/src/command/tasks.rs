@@ -283,8 +283,9 @@ mod tests {
     fn current_state_includes_progress_detail() {
         let pending = task(TaskState::Pending, "waits for a node");
         assert_eq!(current(&pending, false), "Pending (waits for a node)");
+        let waiting = task(TaskState::Preparing, "waiting for /mnt to be mounted");
+        assert_eq!(current(&waiting, false), "Preparing (waiting for /mnt to be mounted)");
         let mut preparing = task(TaskState::Preparing, "pulling image web:1");
-        assert_eq!(current(&preparing, false), "Preparing");
         preparing.status.get_or_insert_default().set_activity(TaskActivity::PullingImage);
         preparing.waiting_for = "waiting for the old web.1 to stop".to_owned();
         assert_eq!(current(&preparing, false), "Preparing (pulling image web:1)");

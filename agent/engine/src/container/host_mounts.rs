@@ -1,4 +1,4 @@
-//! Holds a container back while systemd is still mounting the filesystem of one of its host paths,
+//! Holds a container back until systemd has mounted the filesystem of each of its host paths,
 //! and keeps that filesystem mounted until the container has stopped at shutdown.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::host::mount_units::{MountUnit, own_service};
 use crate::host::path_trace::traversed;
 use crate::node::Node;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_SETTLED_PATHS: usize = 4096;
 
 /// A path, and whether it is a mount point.
@@ -22,23 +22,37 @@ type PathState = (PathBuf, bool);
 /// The paths for which systemd need not be queried again, which keeps container starts fast.
 static SETTLED: Mutex<BTreeSet<PathState>> = Mutex::new(BTreeSet::new());
 
-/// Waits until no mount that `spec` needs is pending, and passes each such mount point to `report`.
-/// systemd's timeouts limit the wait. A failed mount is left to the checks of the mount sources.
-pub(crate) async fn wait(node: &Node, spec: &ContainerSpec, mut report: impl FnMut(&str)) {
+/// Waits for the mounts that `spec` needs, and passes each awaited mount point to `report`.
+///
+/// # Errors
+///
+/// Returns an error if a mount has failed or was unmounted, unless `waits_for_repair` is set.
+pub(crate) async fn wait(
+    node: &Node,
+    spec: &ContainerSpec,
+    waits_for_repair: bool,
+    mut report: impl FnMut(&str),
+) -> anyhow::Result<()> {
     if own_service().is_none() || spec.mounts.is_empty() {
-        return;
+        return Ok(());
     }
     let mut reported = String::new();
-    while let Some(path) = pending(node, spec).await {
+    while let Some(MountUnit { path, is_pending, .. }) = absent(node, spec).await {
+        anyhow::ensure!(
+            is_pending || waits_for_repair,
+            "{path} is not mounted; mount it, or mark it as noauto in /etc/fstab and run \
+             \"systemctl daemon-reload\""
+        );
         if path != reported {
             report(&path);
             reported = path;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    Ok(())
 }
 
-async fn pending(node: &Node, spec: &ContainerSpec) -> Option<String> {
+async fn absent(node: &Node, spec: &ContainerSpec) -> Option<MountUnit> {
     let (node, mounts) = (node.clone(), spec.mounts.clone());
     let mut states = shoal_spawn::blocking(move || unsettled(&node, &mounts)).await.ok()?;
     if states.is_empty() {
@@ -46,8 +60,8 @@ async fn pending(node: &Node, spec: &ContainerSpec) -> Option<String> {
     }
     let paths: BTreeSet<PathBuf> = states.iter().map(|(path, _)| path.clone()).collect();
     for unit in MountUnit::find(&paths).await {
-        if unit.is_pending {
-            return Some(unit.path);
+        if unit.is_pending || unit.is_missing {
+            return Some(unit);
         }
         unit.outlive_agent().await;
         states.retain(|(path, is_mounted)| *is_mounted || path != Path::new(&unit.path));

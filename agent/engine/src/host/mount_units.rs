@@ -29,6 +29,8 @@ pub struct MountUnit {
     pub is_active: bool,
     /// Whether systemd is about to mount it.
     pub(crate) is_pending: bool,
+    /// Whether it is configured to be mounted at boot, but is not mounted.
+    pub(crate) is_missing: bool,
     /// Whether it is ordered after the agent, as for a share that a container serves.
     follows_agent: bool,
 }
@@ -39,11 +41,8 @@ impl MountUnit {
     pub async fn find(paths: &BTreeSet<PathBuf>) -> Vec<Self> {
         let mut command = Command::new("systemctl");
         // systemctl(1) converts each path to the name of its mount unit.
-        command.args([
-            "show",
-            "--property=Id,Where,LoadState,ActiveState,FragmentPath,Job,After",
-            "--",
-        ]);
+        command.args(["show", "--property=Id,Where,LoadState,ActiveState,FragmentPath,Job,After"]);
+        command.arg("--property=WantedBy,RequiredBy,ConditionResult,ConditionTimestampMonotonic");
         match run(command.args(paths)).await {
             Ok(text) => text.split("\n\n").filter_map(Self::parse).collect(),
             Err(error) => {
@@ -60,11 +59,17 @@ impl MountUnit {
         // The unit of a manual mount can stay loaded after the unmount, but cannot be started.
         value("FragmentPath=").filter(|file| is_active || !file.is_empty())?;
         let mut after = value("After=").unwrap_or_default().split(' ');
+        let is_wanted = ["WantedBy=", "RequiredBy="]
+            .into_iter()
+            .any(|key| value(key).is_some_and(|units| units.contains(".target")));
+        let is_skipped = value("ConditionResult=") == Some("no")
+            && value("ConditionTimestampMonotonic=") != Some("0");
         Some(Self {
             name: value("Id=")?.to_owned(),
             path: value("Where=")?.to_owned(),
             is_active,
             is_pending: !is_active && value("Job=").is_some_and(|job| !matches!(job, "" | "0")),
+            is_missing: !is_active && is_wanted && !is_skipped,
             follows_agent: after.any(|unit| Some(unit) == own_service()),
         })
     }

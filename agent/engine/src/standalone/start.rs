@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
 use shoal_proto::api::time::timestamp;
-use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal};
+use shoal_proto::v1::{ContainerRecord, ContainerRestart, ContainerStatus, Removal};
 use shoal_runtime::{ConsoleReader, ConsoleWriter, ContainerState, Namespace};
 use tracing::Instrument;
 
@@ -191,11 +191,14 @@ impl StandaloneContainers {
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
         // Clean up after a run that a crash interrupted.
         self.release(container).await;
+        let waits_for_repair = container.state().started_at.is_some()
+            && config.restart.is_some_and(|policy| policy.condition() != ContainerRestart::No);
         let (run, report) =
             (container.run(), |path: &str| tracing::info!(path, "waiting for a mount"));
+        let mounted = container::host_mounts::wait(node, config.spec(), waits_for_repair, report);
         tokio::select! {
             biased;
-            () = Box::pin(container::host_mounts::wait(node, config.spec(), report)) => {}
+            mounted = Box::pin(mounted) => mounted?,
             () = run.stop_requested() => return Err(killed()),
         }
         let snapshot =

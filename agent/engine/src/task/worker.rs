@@ -250,11 +250,13 @@ impl Worker {
     async fn until_mounted(&mut self) -> Result<(), TaskError> {
         let (node, mut desired) = (self.node.clone(), self.desired.clone());
         let spec = container::effective_spec(&node, &self.task).unwrap_or_else(|_| self.spec());
+        // A rejected task can move to another node that has the shared storage.
+        let waits_for_repair = !spec.mounts.iter().any(|mount| mount.shared_storage);
         let report = |path: &str| {
             self.report(TaskState::Preparing, format!("waiting for {path} to be mounted"));
         };
         tokio::select! {
-            () = host_mounts::wait(&node, &spec, report) => Ok(()),
+            mounted = host_mounts::wait(&node, &spec, waits_for_repair, report) => Ok(mounted?),
             () = Self::until_shutdown(&mut desired) => Err(TaskError::Shutdown),
         }
     }

@@ -190,4 +190,17 @@ fn containers_start_after_the_late_mount_of_a_host_path_and_stop_before_it() {
     let tasks = host.sh("ctl service ps db; ctl service ps app");
     assert!(!tasks.contains("Rejected") && !tasks.contains("Failed"), "{tasks}");
     until("no alert remains", || host.ctl(&["status"]), |status| status.code == 0);
+
+    // The mount fails at the next boot, and is repaired later.
+    let fault = "[Service]\nExecStartPre=test -e /run/attached\n";
+    host.write("/etc/systemd/system/disk.service.d/fault.conf", fault);
+    host.reboot();
+    let tasks = || host.ctl(&["service", "ps", "--no-trunc", "db"]).stdout;
+    until("the task waits", tasks, |tasks| tasks.contains("waiting for /mnt/data"));
+    let refused = host.try_sh("ctl run --rm -v /mnt/data/www:/data:ro busybox true");
+    assert!(refused.stderr.contains("/mnt/data is not mounted"), "{refused:#?}");
+    assert_eq!(host.sh("ls /mnt/data"), "");
+    host.sh("touch /run/attached; systemctl start /mnt/data");
+    until("all containers run", || host.sh("pidof tail | wc -w || true"), |count| count == "3");
+    assert_eq!(host.sh("ctl inspect -f '{{.RestartCount}}' reader"), "0");
 }
