@@ -4,6 +4,8 @@
 #     ctl service scale queue_worker=6
 #     ctl exec queue_redis redis-cli hgetall results
 #     ctl exec queue_redis redis-cli hgetall workers     # jobs per worker
+#
+# On "systemctl reboot", the workers finish their jobs before Redis stops, and start after it again.
 services:
   redis:
     image: redis
