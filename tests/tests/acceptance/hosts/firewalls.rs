@@ -101,11 +101,10 @@ fn works_with_firewalld(theirs: &str, ours: &str) {
         wait_for_traffic(&lab, worker, step);
         worker.sh("firewall-cmd --query-port=9000/tcp");
     }
-    // Containers do not depend on the agent to get through a reload.
-    let saved = || worker.sh("firewall-cmd --permanent --zone=trusted --list-interfaces");
-    until("the interfaces are saved", saved, |all| {
-        all.contains("sh00+") && all.contains("shoalvx-00")
-    });
+    // No traffic depends on the agent to get through a reload.
+    let saved = || worker.sh("firewall-cmd --permanent --list-all-zones");
+    let entries = ["sh00+", "shoalvx-00", "port=\"443\""];
+    until("the entries are saved", saved, |all| entries.iter().all(|one| all.contains(*one)));
     worker.reboot();
     wait_for_traffic(&lab, worker, "traffic passes after a reboot");
     let log = worker.journal();

@@ -130,16 +130,13 @@ impl Zones {
     }
 }
 
-/// Reconciles the permanent configuration of the zone `trusted`, so that a reload does not
-/// disconnect containers. Open ports are not saved, because they must not outlive their listeners.
+/// Reconciles the permanent configuration, so that a reload interrupts no traffic.
 pub(super) async fn save(names: &InstanceNames, traffic: &Traffic) -> Result<(), NetworkError> {
     let zones = Zones::list_with(&["--permanent", "--list-all-zones"]).await?;
     for call in zones.changes(names, traffic) {
-        if call[0] == format!("--zone={TRUSTED_ZONE}") {
-            let mut args = Vec::from_iter(call.iter().map(String::as_str));
-            args.push("--permanent");
-            run(&args).await?;
-        }
+        let mut args = Vec::from_iter(call.iter().map(String::as_str));
+        args.push("--permanent");
+        run(&args).await?;
     }
     Ok(())
 }
