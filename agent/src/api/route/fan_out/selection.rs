@@ -51,7 +51,7 @@ impl Call {
         let local = self.local();
         match self.requested_node(field) {
             Some(node) if node != local.name && !self.nodes.is_local(&node) => {
-                resolve(&self.store().await?, &node)
+                resolve(&self.store().await?, &node, local)
             }
             _ => Ok(Selection::One(local)),
         }
@@ -59,7 +59,7 @@ impl Call {
 
     /// Selects the requested nodes, by default all nodes.
     pub(super) fn select_in(&self, store: &Store, field: &str) -> Result<Selection, Status> {
-        resolve(store, self.requested_node(field).as_deref().unwrap_or(ALL_NODES))
+        resolve(store, self.requested_node(field).as_deref().unwrap_or(ALL_NODES), self.local())
     }
 
     pub(super) fn local(&self) -> Target {
@@ -88,9 +88,12 @@ impl Call {
     }
 }
 
-fn resolve(store: &Store, node: &str) -> Result<Selection, Status> {
+fn resolve(store: &Store, node: &str, local: Target) -> Result<Selection, Status> {
     if node == ALL_NODES {
-        return Ok(Selection::Several(store.nodes().map(|node| Target::from(&**node)).collect()));
+        let stored = store.nodes().map(|node| Target::from(&**node));
+        // A manager that has just started may not have its own record yet.
+        let unlisted = store.node(local.id).is_none().then_some(local);
+        return Ok(Selection::Several(stored.chain(unlisted).collect()));
     }
     let node = lookup::node(store, node).map_err(not_found)?;
     Ok(Selection::One(Target::from(&**node)))
