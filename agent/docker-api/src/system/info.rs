@@ -4,7 +4,7 @@ use axum::extract::State;
 use serde_json::{Value, json};
 use shoal_proto::spec::log;
 use shoal_proto::v1;
-use shoal_proto::v1::ContainerStatus;
+use shoal_proto::v1::{ContainerStatus, Finding, HostFeature};
 
 use crate::Api;
 use crate::error::Result;
@@ -52,7 +52,9 @@ pub(super) async fn info(State(mut api): State<Api>) -> Result<Json<Value>> {
     let host = host(engine(&mut api).await?);
     let counts = counts(&mut api).await?;
     let swarm = crate::swarm::info(&mut api).await;
-    Ok(Json(merge([host, counts, features(), json!({ "Swarm": swarm })])))
+    let node = api.client.control.get_info(v1::GetInfoRequest {}).await;
+    let limits = limits(&node.map(|node| node.into_inner().findings).unwrap_or_default());
+    Ok(Json(merge([host, counts, limits, features(), json!({ "Swarm": swarm })])))
 }
 
 async fn counts(api: &mut Api) -> Result<Value> {
@@ -96,11 +98,32 @@ fn host(engine: v1::GetEngineInfoResponse) -> Value {
     })
 }
 
+/// Returns which limits the host enforces, with a warning for each finding about one of them.
+fn limits(findings: &[Finding]) -> Value {
+    let fields = [
+        ("MemoryLimit", HostFeature::MemoryLimits),
+        ("OomKillDisable", HostFeature::MemoryLimits),
+        ("SwapLimit", HostFeature::SwapLimits),
+        ("CpuCfsPeriod", HostFeature::CpuLimits),
+        ("CpuCfsQuota", HostFeature::CpuLimits),
+        ("CPUShares", HostFeature::CpuLimits),
+        ("CPUSet", HostFeature::Cpusets),
+        ("PidsLimit", HostFeature::PidsLimits),
+    ];
+    let has = |feature: HostFeature| findings.iter().all(|one| one.feature() != feature);
+    let warnings: Value = findings
+        .iter()
+        .filter(|one| fields.iter().any(|(_, feature)| *feature == one.feature()))
+        .map(|one| format!("WARNING: {}", one.summary()))
+        .collect();
+    let enforced: Value = fields.into_iter().map(|(name, feature)| (name, has(feature))).collect();
+    merge([enforced, json!({ "Warnings": warnings })])
+}
+
 /// Returns the fields that are the same on every node.
 fn features() -> Value {
     // Older clients print a warning for each of these that is false.
-    let supported = "MemoryLimit SwapLimit CpuCfsPeriod CpuCfsQuota CPUShares CPUSet PidsLimit \
-        OomKillDisable IPv4Forwarding BridgeNfIptables BridgeNfIp6tables";
+    let supported = "IPv4Forwarding BridgeNfIptables BridgeNfIp6tables";
     let engine = json!({
         "ServerVersion": ENGINE_VERSION,
         // With `overlay2`, cAdvisor would look for dockerd's files in the data directory.
@@ -120,7 +143,20 @@ fn features() -> Value {
         "LiveRestoreEnabled": true,
         "ExperimentalBuild": false,
         "Debug": false,
-        "Warnings": [],
     });
     merge([engine, supported.split(' ').map(|name| (name, true)).collect()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_controller_is_reported() {
+        let missing = v1::HostCheck::Cgroups.note("no memory controller", "enable it");
+        let info = limits(&[missing.lacking(HostFeature::MemoryLimits)]);
+        assert_eq!(info["MemoryLimit"], json!(false));
+        assert_eq!(info["PidsLimit"], json!(true));
+        assert_eq!(info["Warnings"], json!(["WARNING: no memory controller; enable it"]));
+    }
 }
