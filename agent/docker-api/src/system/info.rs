@@ -52,8 +52,7 @@ pub(super) async fn info(State(mut api): State<Api>) -> Result<Json<Value>> {
     let host = host(engine(&mut api).await?);
     let counts = counts(&mut api).await?;
     let swarm = crate::swarm::info(&mut api).await;
-    let node = api.client.control.get_info(v1::GetInfoRequest {}).await;
-    let limits = limits(&node.map(|node| node.into_inner().findings).unwrap_or_default());
+    let limits = limits(&shoal_findings::current());
     Ok(Json(merge([host, counts, limits, features(), json!({ "Swarm": swarm })])))
 }
 
