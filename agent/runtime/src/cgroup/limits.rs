@@ -193,6 +193,7 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
         );
     }
     if let Some(block_io) = limits.block_io()
+        && sets_io_limit(block_io)
         && has("io")?
     {
         v2_block_io(path, block_io)?;
@@ -240,6 +241,19 @@ fn v2(hierarchy: &Hierarchy, path: &Path, limits: &LinuxResources) -> Result<(),
 /// Converts a v1 block I/O weight (10 to 1000) to a v2 weight (1 to 10000).
 fn v2_weight(weight: u16) -> u64 {
     1 + (u64::from(weight).clamp(10, 1000) - 10) * 9_999 / 990
+}
+
+/// Returns whether `io` has any setting. Containers without one need no io controller.
+fn sets_io_limit(io: &LinuxBlockIo) -> bool {
+    let throttles = [
+        io.throttle_read_bps_device(),
+        io.throttle_write_bps_device(),
+        io.throttle_read_iops_device(),
+        io.throttle_write_iops_device(),
+    ];
+    io.weight().is_some_and(|weight| weight > 0)
+        || io.weight_device().iter().any(|devices| !devices.is_empty())
+        || throttles.into_iter().flatten().any(|devices| !devices.is_empty())
 }
 
 fn v2_block_io(path: &Path, block_io: &LinuxBlockIo) -> Result<(), RuntimeError> {
