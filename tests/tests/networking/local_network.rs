@@ -302,7 +302,7 @@ fn networked_containers_do_not_start_without_firewall_rules() {
     until(
         "the agent logs the failed restore",
         || agent.log(),
-        |log| log.contains("cannot restore externally modified firewall rules"),
+        |log| log.contains("cannot restore Shoal's firewall rules"),
     );
     let run = ["run", "--rm", "--network", "back", "busybox", "echo", "ran"];
     let context = agent.dir().join("context");
