@@ -19,7 +19,7 @@ use rustix::fs::{
 use rustix::fs::{Dev, Gid, ResolveFlags, Uid, chownat, linkat};
 use rustix::io::Errno;
 
-use crate::platform::{REFERENCE_ONLY, fd_path};
+use crate::platform::{REFERENCE_ONLY, fd_path, is_without_proc};
 #[cfg(not(target_os = "linux"))]
 use crate::resolve_portable::open_beneath;
 
@@ -109,11 +109,11 @@ impl SafeDir {
     /// Fails if `path` escapes this directory or cannot be opened.
     pub fn open_file_beneath(&self, path: &Path) -> io::Result<Option<File>> {
         #[cfg(target_os = "linux")]
-        let found =
-            self.resolve(path, REFERENCE_ONLY, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+        let open =
+            |flags| self.resolve(path, flags, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
         #[cfg(not(target_os = "linux"))]
-        let found = open_beneath(self, path, REFERENCE_ONLY);
-        reopen_regular(&found?)
+        let open = |flags| open_beneath(self, path, flags);
+        open_if_regular(open)
     }
 
     /// Returns the metadata of `name` without following a symlink.
@@ -157,8 +157,7 @@ impl SafeDir {
     ///
     /// Fails if the file cannot be opened or /proc is not mounted.
     pub fn open_file_checked(&self, name: &OsStr) -> io::Result<Option<File>> {
-        let flags = REFERENCE_ONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        reopen_regular(&openat(&self.0, name, flags, Mode::empty())?)
+        open_if_regular(|flags| Ok(openat(&self.0, name, flags | OFlags::NOFOLLOW, Mode::empty())?))
     }
 
     /// Resolves `path` with the given openat2(2) flags and opens it for reading. Returns `None`,
@@ -173,7 +172,7 @@ impl SafeDir {
         path: &Path,
         resolve: ResolveFlags,
     ) -> io::Result<Option<File>> {
-        reopen_regular(&self.resolve(path, OFlags::PATH, resolve)?)
+        open_if_regular(|flags| self.resolve(path, flags, resolve))
     }
 
     /// Returns the target of the symlink `name`.
@@ -248,16 +247,20 @@ impl SafeDir {
 ///
 /// Fails if the file cannot be opened or /proc is not mounted.
 pub fn regular_at(path: &Path) -> io::Result<Option<File>> {
-    reopen_regular(&rustix::fs::open(path, REFERENCE_ONLY | OFlags::CLOEXEC, Mode::empty())?)
+    open_if_regular(|flags| Ok(rustix::fs::open(path, flags, Mode::empty())?))
 }
 
-/// Reopens an `O_PATH` descriptor for reading through /proc if it refers to a regular file.
-fn reopen_regular(found: &OwnedFd) -> io::Result<Option<File>> {
-    if kind(&rustix::fs::fstat(found)?) != FileType::RegularFile {
+/// Gets an `O_PATH` descriptor from `open`, and reopens it for reading if it is a regular file.
+fn open_if_regular(open: impl Fn(OFlags) -> io::Result<OwnedFd>) -> io::Result<Option<File>> {
+    let found = open(REFERENCE_ONLY | OFlags::CLOEXEC)?;
+    if kind(&rustix::fs::fstat(&found)?) != FileType::RegularFile {
         return Ok(None);
     }
-    let fd_path = fd_path(found)?;
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    if is_without_proc() {
+        return regular(open(flags)?);
+    }
+    let fd_path = fd_path(&found)?;
     match rustix::fs::open(&fd_path, flags, Mode::empty()) {
         Ok(file) => Ok(Some(file.into())),
         // The file exists, so ENOENT means that /proc is missing.

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use shoal_tests::{Output, TestCluster, skip};
 
-/// Runs a script in the root `$0`. Like any container, it has /proc and /dev/null.
-const ENTER: &str = r#"cd "$0"; mkdir bin dev proc tmp; cp /bin/busybox bin
+/// Runs a script in the root `$0`, which has no /proc. The install script needs /dev/null.
+const ENTER: &str = r#"cd "$0"; mkdir bin dev tmp; cp /bin/busybox bin
 chroot . /bin/busybox --install -s /bin
-mount -t proc proc proc; touch dev/null; mount --bind /dev/null dev/null
+touch dev/null; mount --bind /dev/null dev/null
 exec chroot . /bin/env -i PATH=/bin:/usr/local/bin "SHOAL_HOST=$1" "SHOAL_TOKEN=$2" sh -ec "$3""#;
 
 const JOB: &str = r#"cd /release; sha256sum shoal* >SHA256SUMS; sh /get-shoal.sh --client /release

@@ -7,26 +7,37 @@ use std::{fs, io};
 
 use rustix::fs::{CWD, Mode, OFlags, Stat, fstat, openat, readlinkat};
 use rustix::io::Errno;
+use shoal_files::platform::is_without_proc;
 use shoal_files::symlink_safe_path::SymlinkKind;
 
 /// A file, directory or symlink.
 #[derive(Debug)]
-pub(super) struct Handle(OwnedFd);
+pub(super) struct Handle {
+    fd: OwnedFd,
+    /// The absolute path, which is tracked only where /proc cannot provide it.
+    name: Option<PathBuf>,
+}
 
 impl Handle {
     /// Opens `/` or `.`.
     pub(super) fn start(dir: &str) -> io::Result<Self> {
-        Ok(Self::open(CWD, dir.as_ref())?)
+        let name = is_without_proc().then(|| fs::canonicalize(dir)).transpose()?;
+        Ok(Self { fd: Self::open(CWD, dir.as_ref())?, name })
     }
 
     /// Opens an entry of this directory, without following a symlink.
     pub(super) fn child(&self, name: &OsStr) -> Result<Self, Errno> {
-        Self::open(&self.0, name)
+        let path = self.name.as_deref().map(|dir| match name.to_str() {
+            Some(".") => dir.to_owned(),
+            Some("..") => dir.parent().unwrap_or(dir).to_owned(),
+            _ => dir.join(name),
+        });
+        Ok(Self { fd: Self::open(&self.fd, name)?, name: path })
     }
 
-    fn open(dir: impl AsFd, name: &OsStr) -> Result<Self, Errno> {
+    fn open(dir: impl AsFd, name: &OsStr) -> Result<OwnedFd, Errno> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let open = |flags| openat(&dir, name, flags, Mode::empty()).map(Self);
+        let open = |flags| openat(&dir, name, flags, Mode::empty());
         // Try `O_DIRECTORY` first, which is needed to trigger autofs mounts.
         match open(flags | OFlags::DIRECTORY) {
             Err(Errno::NOTDIR | Errno::LOOP) => open(flags),
@@ -37,33 +48,33 @@ impl Handle {
     /// Opens the target of this symlink, the entry `name` of `dir`, if it is in /proc. The text of
     /// such a magic link is not a usable path.
     pub(super) fn magic_target(&self, dir: &Self, name: &OsStr) -> io::Result<Option<Self>> {
-        if SymlinkKind::of(&self.0)? == SymlinkKind::Plain {
+        if SymlinkKind::of(&self.fd)? == SymlinkKind::Plain {
             return Ok(None);
         }
-        Ok(Some(Self(openat(&dir.0, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)))
+        let fd = openat(&dir.fd, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        Ok(Some(Self { fd, name: None }))
     }
 
     pub(super) fn stat(&self) -> Result<Stat, Errno> {
-        fstat(&self.0)
+        fstat(&self.fd)
     }
 
     /// Reads this symlink in order to follow it. Fails with ELOOP on a `nosymfollow` mount.
     pub(super) fn read_link(&self) -> Result<CString, Errno> {
-        SymlinkKind::of(&self.0)?;
-        readlinkat(&self.0, c"", Vec::new())
+        SymlinkKind::of(&self.fd)?;
+        readlinkat(&self.fd, c"", Vec::new())
     }
 
     /// Returns a path that is valid while `self` is alive.
     pub(super) fn path(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+        self.name.clone().unwrap_or_else(|| format!("/proc/self/fd/{}", self.fd.as_raw_fd()).into())
     }
 
     pub(super) fn canonical_path(&self) -> io::Result<PathBuf> {
-        fs::read_link(self.path())
-            .map_err(|error| io::Error::other(format!("/proc must be mounted: {error}")))
+        self.name.clone().map_or_else(|| fs::read_link(self.path()), Ok)
     }
 
     pub(super) fn try_clone(&self) -> io::Result<Self> {
-        self.0.try_clone().map(Self)
+        Ok(Self { fd: self.fd.try_clone()?, name: self.name.clone() })
     }
 }
