@@ -21,6 +21,7 @@ network/encryption Container network
 network/published Published ports
 network/range Published ports
 network/balance Published ports
+network/services Published ports
 network/names DNS
 network/restart Agent restarts
 cluster/ingress HTTP ingress

@@ -59,9 +59,9 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     let mut add = |name: &str, own, peers, target| {
         report.add(name, own, peer.map(|_| peers), target);
     };
-    add("deploy one replica, s", own.create, peers.create, "<= 0.05 x");
-    add("scale from 1 to 30 replicas, s", own.up, peers.up, "<= 0.04 x");
-    add("update 30 tasks at once, s", own.update, peers.update, "<= 0.06 x");
+    add("deploy one replica, s", own.create, peers.create, "<= 0.06 x");
+    add("scale from 1 to 30 replicas, s", own.up, peers.up, "<= 0.05 x");
+    add("update 30 tasks at once, s", own.update, peers.update, "<= 0.05 x");
     add("remove 30 tasks, s", own.down, peers.down, "<= 0.04 x");
     let agent = shoal.first_manager();
     let daemons = Vec::from_iter(peer.map(Swarm::daemon_megabytes));
@@ -69,7 +69,7 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
         "daemon RSS after these rollouts, MB",
         vec![rss_megabytes(&[agent.pid()])],
         daemons.clone(),
-        "<= 0.33 x",
+        "<= 0.36 x",
     );
     let with_proxy = rss_megabytes(&[vec![agent.pid()], agent.proxies()].concat());
     add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons, "");

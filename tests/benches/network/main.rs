@@ -15,6 +15,7 @@ mod encryption;
 mod endpoint_propagation;
 mod http;
 mod kernel_baseline;
+mod many_services;
 mod namespace;
 mod port_range;
 mod published_ports;
@@ -47,6 +48,9 @@ fn main() {
     // Must happen before threads and agents start, so that they inherit the mount.
     let upstream = override_resolv_conf(scratch.path());
     let mut report = Report::with_peer(runs.unwrap_or(RUNS), "peer");
+    if is_selected("services") {
+        many_services::measure(&mut report);
+    }
     let mut shoal = Shoal::start();
     let bare = Bare::start();
     let has_docker_part = is_selected("traffic") || is_selected("published");
