@@ -3,7 +3,7 @@
 //!
 //! Networks are routed, not bridged. Each container interface is a veth pair whose host end does
 //! proxy ARP for the subnet. Firewall rules and DNS zones are computed from a single [`Desired`]
-//! value and applied as a whole.
+//! value. Each layer compares it with the previous one and updates only what has changed.
 
 mod conntrack_cleanup;
 mod endpoint;
@@ -26,6 +26,7 @@ pub use error::NetworkError;
 pub use firewall::{FirewallKind, UnknownFirewall, check_firewall};
 pub use kernel::drivers::missing_drivers;
 pub use kernel::port_owner::owner as port_owner;
+pub use model::collections::{CountedSet, OrdMap, OrdSet, map_changes, set_changes, set_entry};
 pub use model::desired::{
     Attachment, Container, Desired, Endpoint, Exposure, Network, NetworkId, Overlay, Peer,
     PortMode, Protocol, PublishedPort, Service,

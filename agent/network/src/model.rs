@@ -2,6 +2,7 @@
 //!
 //! Performs no I/O and depends on no other module of this crate.
 
+pub(crate) mod collections;
 pub(crate) mod conntrack_marks;
 pub(crate) mod desired;
 pub(crate) mod encryption;

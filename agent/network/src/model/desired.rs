@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::net::lan::Lan;
 
+use crate::model::collections::{OrdMap, OrdSet};
 use crate::model::port_holders::PortHolder;
 use crate::model::port_range::{PortRange, PortSpan};
 
@@ -16,24 +18,27 @@ use crate::model::port_range::{PortRange, PortSpan};
 pub type NetworkId = String;
 
 /// The complete desired network state of a node. List order is not significant.
+///
+/// Derive each state from the previous one by editing it. Applying it then costs time in proportion
+/// to the edits.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Desired {
     /// Networks that have a container or a published port on this node.
     pub networks: Vec<Network>,
-    /// Services reachable from this node.
-    pub services: Vec<Service>,
+    /// Services reachable from this node, by [`Service::id`].
+    pub services: OrdMap<String, Arc<Service>>,
     /// Containers on this node.
     pub containers: Vec<Container>,
-    /// Containers on other nodes that have their own DNS names.
-    pub remote_containers: Vec<Container>,
+    /// Containers on other nodes that have their own DNS names, by [`Container::id`].
+    pub remote_containers: OrdMap<String, Arc<Container>>,
     /// Addresses allocated to containers on any node.
-    pub allocated: BTreeSet<Ipv4Addr>,
+    pub allocated: OrdSet<Ipv4Addr>,
     /// Overlay configuration, or `None` if there are no other nodes.
     pub overlay: Option<Overlay>,
     /// Encryption of the overlay, or `None` if the node has no assignments.
     pub encryption: Option<super::encryption::Encryption>,
     /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
-    pub http_backends: Option<BTreeSet<SocketAddrV4>>,
+    pub http_backends: Option<OrdSet<SocketAddrV4>>,
     /// Whether containers are denied access to cloud metadata services, except for DNS.
     pub block_cloud_metadata: bool,
 }
@@ -46,7 +51,7 @@ pub struct Overlay {
     /// Peers, keyed by node address.
     pub peers: BTreeMap<Ipv4Addr, Peer>,
     /// Node address for each remote container address that local containers may reach.
-    pub routes: BTreeMap<Ipv4Addr, Ipv4Addr>,
+    pub routes: OrdMap<Ipv4Addr, Ipv4Addr>,
     /// Overlay addresses of this node and its peers, by node address. A peer without an overlay
     /// address may be too old to accept traffic from such addresses.
     pub addresses: BTreeMap<Ipv4Addr, Ipv4Addr>,
@@ -317,6 +322,16 @@ pub struct Container {
 }
 
 impl Desired {
+    /// Adds a service, or replaces the one with the same ID.
+    pub fn insert_service(&mut self, service: Service) {
+        self.services.insert(service.id.clone(), Arc::new(service));
+    }
+
+    /// Returns a service for editing.
+    pub fn service_mut(&mut self, id: &str) -> Option<&mut Service> {
+        self.services.get_mut(id).map(Arc::make_mut)
+    }
+
     /// Returns every IPv4 and IPv6 address of the local containers, as (container, paired IPv4
     /// address, address).
     pub(crate) fn local_addresses(&self) -> Vec<(&Container, Ipv4Addr, IpAddr)> {
@@ -404,7 +419,19 @@ impl Desired {
     }
 }
 
+impl Container {
+    /// Collects containers for [`Desired::remote_containers`].
+    pub fn by_id(all: impl IntoIterator<Item = Self>) -> OrdMap<String, Arc<Self>> {
+        all.into_iter().map(|one| (one.id.clone(), Arc::new(one))).collect()
+    }
+}
+
 impl Service {
+    /// Collects services for [`Desired::services`].
+    pub fn by_id(all: impl IntoIterator<Item = Self>) -> OrdMap<String, Arc<Self>> {
+        all.into_iter().map(|one| (one.id.clone(), Arc::new(one))).collect()
+    }
+
     /// Returns the holder of the service's ports.
     pub(crate) fn holder(&self) -> PortHolder {
         let own = || PortHolder::Service { id: self.id.clone(), name: self.name.clone() };

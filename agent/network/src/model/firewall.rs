@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
 use crate::model::DNS_PORT;
+use crate::model::collections::{OrdMap, OrdSet};
 use crate::model::conntrack_marks::Marks;
 use crate::model::desired::{
     Desired, Endpoint, HostPort, Network, PortMode, Protocol, PublishedPort, Service,
@@ -30,10 +32,12 @@ pub(crate) struct FirewallModel {
     pub(crate) networks: Vec<Subnet>,
     /// The addresses of this node's containers.
     pub(crate) local_addresses: BTreeSet<IpAddr>,
-    /// Load balancers, each with a distinct frontend.
-    pub(crate) balancers: Vec<LoadBalancer>,
+    /// Load balancers, by [`Frontend::key`].
+    pub(crate) balancers: OrdMap<Frontend, Arc<LoadBalancer>>,
+    /// Host ports that the proxy has bound and the rules forward, on any address.
+    pub(crate) forwarded_ports: OrdSet<(Protocol, u16)>,
     /// Endpoint addresses of all services, on any node.
-    pub(crate) endpoints: BTreeSet<IpAddr>,
+    pub(crate) endpoints: OrdSet<IpAddr>,
     pub(crate) peers: Option<OverlayPeers>,
     /// Host interfaces from which new connections are not forwarded.
     pub(crate) restricted_devices: Vec<Device>,
@@ -41,7 +45,7 @@ pub(crate) struct FirewallModel {
     pub(crate) throttled: BTreeSet<IpAddr>,
     /// Open ports without endpoints, on which connections are rejected. No address means all
     /// addresses of the family.
-    pub(crate) refused: BTreeSet<HostPort>,
+    pub(crate) refused: OrdSet<HostPort>,
     pub(crate) source_ports: SourcePorts,
     /// Local container ports that ingress ports forward to. Peers can reach nothing else across
     /// networks.
@@ -52,7 +56,7 @@ pub(crate) struct FirewallModel {
     pub(crate) targets: BTreeSet<(IpAddr, Protocol, PortRange)>,
     /// The only destinations to which the HTTP ingress proxy may connect. `None` if it does not run.
     /// Its seccomp profile allows only TCP, so the rules need to match only SYN segments.
-    pub(crate) http_backends: Option<BTreeSet<SocketAddrV4>>,
+    pub(crate) http_backends: Option<OrdSet<SocketAddrV4>>,
     /// Whether containers are denied access to cloud metadata services, except for DNS.
     pub(crate) block_cloud_metadata: bool,
 }
@@ -72,7 +76,7 @@ pub(crate) struct HostState {
     pub(crate) unheld_ports: BTreeMap<String, Vec<(PublishedPort, PortRange)>>,
     /// Ports that the proxy has open without backends. `0.0.0.0` and `::` each cover one address
     /// family.
-    pub(crate) idle_ports: BTreeSet<HostPort>,
+    pub(crate) idle_ports: OrdSet<HostPort>,
     /// The host's own address, if its advertised address belongs to a NAT gateway.
     pub(crate) private_addr: Option<Ipv4Addr>,
     /// Ports reserved for the host's own services.
@@ -154,7 +158,7 @@ pub(crate) struct OverlayPeers {
     /// Address and conntrack mark of each peer.
     pub(crate) marks: Vec<(Ipv4Addr, u32)>,
     /// Node address for each remote container address.
-    pub(crate) container_nodes: BTreeMap<IpAddr, Ipv4Addr>,
+    pub(crate) container_nodes: OrdMap<IpAddr, Ipv4Addr>,
     /// Pairs of an unresponsive peer and a local address to which it may still forward another
     /// service's clients.
     pub(crate) stale_endpoints: BTreeSet<(Ipv4Addr, IpAddr)>,

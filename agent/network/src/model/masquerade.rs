@@ -28,9 +28,9 @@ pub(crate) struct SourcePorts {
     pub(crate) range: RangeInclusive<u16>,
     /// Containers that are the only backend of a UDP port published under the same number. They
     /// keep it as their source port, as SIP, STUN and WireGuard require.
-    pub(crate) preserved: BTreeSet<(IpAddr, PortRange)>,
+    pub(crate) preserved: OrdSet<(IpAddr, PortRange)>,
     /// Published ports in the ephemeral range, which older flows may use as their source port.
-    pub(crate) published: BTreeSet<(Protocol, PortRange)>,
+    pub(crate) published: OrdSet<(Protocol, PortRange)>,
     /// All source ports that a container or host connection may use.
     pub(crate) possible: RangeInclusive<u16>,
 }
