@@ -25,7 +25,7 @@ help:
 	@echo "make lint          check formatting, layering, clippy lints, licenses and the documentation"
 	@echo "make docs          build the documentation site in target/book"
 	@echo "make docs-generate regenerate the API and CLI references and the Compose support matrix"
-	@echo "make bench         run the benchmarks and regenerate their page (ONLY=PART selects some)"
+	@echo "make bench         run the benchmarks and regenerate their page (ONLY=PART or targets, FROM=REV)"
 	@echo "make proto         regenerate the Rust code for the .proto files"
 	@echo "make dashboard     check the dashboard's sources and rebuild its bundle"
 	@echo "make screenshots   save every dashboard view in target/screenshots, and update the README's"

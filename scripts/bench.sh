@@ -2,6 +2,8 @@
 # Runs all benchmarks and regenerates docs/reference/benchmarks.md. With arguments, runs only the
 # parts whose names start with one of them, and leaves the page alone. Each part is a process that
 # writes to target/bench, so a failure affects no other part. Slow results are not failures.
+# The argument `targets` stands for the parts that have targets.
+# FROM: a Git revision to measure too, for the table of targets. Its results are kept and reused.
 # SHOAL_BENCH_RUNS: samples per figure. SHOAL_BENCH_ALONE=1: skip Docker and the other peers.
 cd "$(dirname "$0")/.."
 . scripts/common.sh
@@ -43,6 +45,8 @@ results=$PWD/target/bench
 # Time limit of one part.
 limit=30m
 
+read -ra target_parts < <(scripts/bench-page.py --target-parts)
+[ "$*" != targets ] || set -- "${target_parts[@]}"
 if [ $# -gt 0 ]; then
     for name; do
         grep -q "^$name" <<<"$parts" || fail "unknown part $name; valid values: $(cut -d' ' -f1 <<<"$parts" | xargs)"
@@ -50,9 +54,11 @@ if [ $# -gt 0 ]; then
     parts=$(grep "${@/#/-e^}" <<<"$parts")
 fi
 
+is_selected() { grep -qE "^($1) " <<<"$parts"; }
+
 need_to_build
 need_programs
-need_browser
+! is_selected cluster/dashboard || need_browser
 # Docker decompresses layers with pigz if it finds the program.
 need busybox busybox-static nft nftables ip iproute2 curl curl docker-registry docker-registry nsenter util-linux \
     dnsmasq dnsmasq-base rsync rsync pigz pigz wrk wrk h2load nghttp2-client openssl openssl python3 python3
@@ -60,8 +66,10 @@ need mkfs.ext4 e2fsprogs wg wireguard-tools /usr/share/doc/wireguard-go wireguar
 (need restic restic mkfs.btrfs btrfs-progs && need_rclone) || say "cluster/backup lacks its programs"
 PATH=$PWD/target/rclone/bin:$PATH
 # Under systemd, these packages would start their daemons.
-[ -d /run/systemd/system ] || (need dockerd docker.io podman podman nginx nginx caddy caddy) ||
-    say "some peers are not available"
+peers=(dockerd docker.io)
+! is_selected 'host/images|host/builds' || peers+=(podman podman)
+! is_selected cluster/ingress || peers+=(nginx nginx caddy caddy)
+[ -d /run/systemd/system ] || (need "${peers[@]}") || say "some peers are not available"
 (need_docker_clients) || say "the current Docker clients and Traefik are not available"
 # The Docker CLI that matches the daemon comes first, but Compose 1 is too slow to be a fair peer.
 clients=$PWD/target/test-images/docker-clients/bin
@@ -87,25 +95,45 @@ say "building"
 programs=$(build --release --bin agent --bin ctl "${examples[@]}")
 [ ${#benches[@]} = 0 ] || programs+=$'\n'$(build --config profile.dev.package.shoal-tests.opt-level=2 "${benches[@]}")
 
+old=
+if [ -n "${FROM:-}" ]; then
+    commit=$(git rev-parse -q --verify "$FROM^{commit}") || fail "invalid FROM \"$FROM\": expected a Git revision"
+    work=$PWD/target/bench-from
+    old=$work/$commit
+    if ! [ -x "$old/ctl" ]; then
+        build_revision "$commit" "$work" --workspace --release --bin agent --bin ctl --example rules --example scale
+        install -D -t "$old/examples" "$work"/build/release/examples/{rules,scale}
+        install -t "$old" "$work"/build/release/{agent,ctl}
+    fi
+fi
+
 [ $# -gt 0 ] || rm -rf "$results"
 mkdir -p "$results"
 environment=$(PATH=$compose_path:$PATH scripts/bench-page.py --environment)
 mapfile -t settings < <(env | grep '^SHOAL_BENCH_')
+# measure RESULTS BINARIES: runs $part with the programs in the directory BINARIES, under target.
+measure() {
+    local file=$1/${part/\//-}.jsonl started=$SECONDS path=$PATH program argument executable
+    IFS=/ read -r program argument <<<"$part"
+    [ "$program" != config ] || path=$compose_path
+    executable=$(grep -E "/$program(-[0-9a-f]+)?$" <<<"$programs")
+    [[ $executable != */release/examples/* ]] || executable=target/$2/examples/$program
+    echo "{\"part\": \"$part\", \"section\": \"$section\", \"environment\": $environment}" >"$file"
+    as_root timeout --foreground $limit env PATH="$path" SHOAL_PROFILE="$2" "${settings[@]}" \
+        SHOAL_BENCH_RESULTS="$file" "$executable" ${argument:+"$argument"} </dev/null &&
+        echo "{\"seconds\": $((SECONDS - started))}" >>"$file"
+}
 failed=()
 while read -r part section; do
-    say "measuring $part"
-    IFS=/ read -r program argument <<<"$part"
-    file=$results/${part/\//-}.jsonl started=$SECONDS path=$PATH
-    [ "$program" != config ] || path=$compose_path
-    echo "{\"part\": \"$part\", \"section\": \"$section\", \"environment\": $environment}" >"$file"
-    if as_root timeout --foreground $limit env PATH="$path" SHOAL_PROFILE=release "${settings[@]}" \
-        SHOAL_BENCH_RESULTS="$file" "$(grep -E "/$program(-[0-9a-f]+)?$" <<<"$programs")" ${argument:+"$argument"} </dev/null; then
-        echo "{\"seconds\": $((SECONDS - started))}" >>"$file"
-    else
-        failed+=("$part")
+    if [[ $old && " ${target_parts[*]} " = *" $part "* ]] && ! grep -qs '^{"seconds"' "$old/${part/\//-}.jsonl"; then
+        say "measuring $part at $FROM"
+        measure "$old" "bench-from/$commit" || say "$part failed at $FROM"
     fi
+    say "measuring $part"
+    measure "$results" release || failed+=("$part")
 done <<<"$parts"
 
-[ $# -gt 0 ] || scripts/bench-page.py "$results"
+[ $# -gt 0 ] || scripts/bench-page.py "$results" ${old:+"$old"}
+! is_selected "$(IFS='|' && echo "${target_parts[*]}")" || scripts/bench-page.py --targets "$results" ${old:+"$old"}
 [ ${#failed[@]} = 0 ] ||
     fail "some parts failed; repeat them with: scripts/bench.sh ${failed[*]} && scripts/bench-page.py target/bench"

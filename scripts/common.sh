@@ -292,3 +292,13 @@ need_rclone() {
         micromamba create -q -y -p "$PWD/target/rclone" --override-channels -c conda-forge 'rclone>=1.65'
     fi
 }
+
+# build_revision COMMIT DIR ARGUMENT...: runs `cargo build` on a commit, with the output in DIR/build.
+build_revision() {
+    say "building $(git log -1 --format='%h (%s)' "$1")"
+    rm -rf "$2/source"
+    mkdir -p "$2/source"
+    # Cargo detects changes by modification time, so do not use the commit's time.
+    git archive "$1" | tar -x --touch -C "$2/source"
+    (cd "$2/source" && cargo build --locked --target-dir "$2/build" "${@:3}")
+}

@@ -17,12 +17,7 @@ else
     work=$PWD/target/upgrade
     old=$work/$commit
     if ! [ -x "$old/ctl" ]; then
-        say "building $(git log -1 --format='%h (%s)' "$commit")"
-        rm -rf "$work/source"
-        mkdir -p "$work/source"
-        # Cargo detects changes by modification time, so do not use the commit's time.
-        git archive "$commit" | tar -x --touch -C "$work/source"
-        (cd "$work/source" && cargo build --locked --target-dir "$work/build" -p shoal-agent -p shoal-ctl)
+        build_revision "$commit" "$work" -p shoal-agent -p shoal-ctl
         install -D -t "$old" "$work"/build/debug/{agent,ctl}
     fi
 fi

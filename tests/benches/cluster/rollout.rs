@@ -64,14 +64,15 @@ pub(crate) fn measure(report: &mut Report, shoal: &Shoal, peer: Option<&Swarm>) 
     add("update 30 tasks at once, s", own.update, peers.update, "<= 0.05 x");
     add("remove 30 tasks, s", own.down, peers.down, "<= 0.04 x");
     let agent = shoal.first_manager();
-    let daemons = Vec::from_iter(peer.map(Swarm::daemon_megabytes));
+    let [dockerd, containerd] = peer.map(Swarm::daemon_megabytes).unwrap_or_default();
     add(
-        "daemon RSS after these rollouts, MB",
+        "daemon RSS after these rollouts, MB; vs. dockerd alone",
         vec![rss_megabytes(&[agent.pid()])],
-        daemons.clone(),
+        vec![dockerd],
         "<= 0.36 x",
     );
     let with_proxy = rss_megabytes(&[vec![agent.pid()], agent.proxies()].concat());
+    let daemons = vec![dockerd + containerd];
     add("daemon and DNS proxy RSS after these rollouts, MB", vec![with_proxy], daemons, "");
 }
 

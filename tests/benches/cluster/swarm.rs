@@ -146,12 +146,10 @@ impl Swarm {
         })
     }
 
-    /// Returns the RSS of the first node's dockerd and containerd, in MiB.
-    pub(crate) fn daemon_megabytes(&self) -> f64 {
+    /// Returns the RSS of the first node's dockerd and that of its containerd, in MiB.
+    pub(crate) fn daemon_megabytes(&self) -> [f64; 2] {
         let dir = self.path("d0/");
-        rss_megabytes(
-            &["dockerd", "containerd\0--config"].map(|name| processes(&[name, &dir])).concat(),
-        )
+        ["dockerd", "containerd\0--config"].map(|name| rss_megabytes(&processes(&[name, &dir])))
     }
 
     /// Returns the node name of each running task.
