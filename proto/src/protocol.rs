@@ -55,6 +55,8 @@ pub enum Feature {
     HostFindings,
     /// Revisions record whether they add ingress ports.
     NewPorts,
+    /// The cluster can limit published ports and routes to [`crate::v1::EdgeNodes`].
+    EdgeNodes,
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
     /// restore several volumes.
     ClusterBackups,
@@ -84,6 +86,7 @@ impl Feature {
             | Self::HostFindings
             | Self::ImagePlatforms
             | Self::NewPorts
+            | Self::EdgeNodes
             | Self::ClusterBackups
             | Self::ImageLimits => 10,
         };

@@ -2,6 +2,7 @@
 
 mod backup;
 mod ca;
+pub(super) mod edge;
 mod encryption;
 pub(super) mod recovery;
 mod restore;
@@ -94,6 +95,10 @@ pub(crate) struct Update {
     /// providers, such as 169.254.169.254
     #[arg(long, value_name = "block|allow", hide_possible_values = true)]
     cloud_metadata: Option<CloudMetadata>,
+    /// Serve published ports and HTTP routes only on nodes that match a constraint, such as
+    /// node.labels.edge==true. Repeat it to require several; "all" restores the default
+    #[arg(long, value_name = "CONSTRAINT|all")]
+    edge_nodes: Vec<String>,
     /// Encrypt container traffic between nodes with WireGuard, which needs UDP port 2378
     #[arg(long, value_name = "on|off", value_parser = clap::builder::BoolishValueParser::new())]
     encryption: Option<bool>,
@@ -196,6 +201,7 @@ With sudo, omit --token and paste the token at the prompt: other users can see s
 }
 
 async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
+    let edge_nodes = edge::selector(command.edge_nodes)?;
     // Encryption comes first, so that no other setting changes if it fails.
     if let Some(on) = command.encryption {
         encryption::switch(client, on).await?;
@@ -205,6 +211,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
         name: command.name.clone(),
         dashboard_url: command.dashboard_url.clone(),
         encryption: None,
+        edge_nodes,
         autolock: command.autolock,
         node_down_after: command.node_down_after,
         certificate_validity: command.cert_expiry,
@@ -215,6 +222,8 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
     };
     let response = client.control.update_cluster(request).await?.into_inner();
     show(&response.spec.unwrap_or_default())?;
+    let edge_nodes = response.edge_nodes.as_ref().map(edge::describe);
+    output::line(format!("edge-nodes: {}", edge_nodes.as_deref().unwrap_or("all")))?;
     output::line(format!("encryption: {encryption}"))?;
     for (key, value) in [("name", command.name), ("dashboard-url", command.dashboard_url)] {
         if let Some(value) = value {

@@ -294,7 +294,9 @@ async fn ls(client: &mut Client, args: &Ls) -> anyhow::Result<ExitCode> {
     let current_id = client.control.get_info(GetInfoRequest {}).await?.into_inner().node_id;
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &current_id)).collect();
     let optional = ["Identity", "Reserved", "Free", "EngineVersion"];
-    args.ids.print_fitted(TABLE, &optional, &rows, &nodes)?;
+    let mut shown = TABLE.shown.to_vec();
+    shown.retain(|field| *field != "Edge" || nodes.iter().any(|node| node.edge.is_some()));
+    args.ids.print_fitted(Table { shown: &shown, ..TABLE }, &optional, &rows, &nodes)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -308,6 +310,7 @@ const TABLE: Table<'_> = Table {
         ("Status", "STATUS"),
         ("Availability", "AVAILABILITY"),
         ("Role", "ROLE"),
+        ("Edge", "EDGE"),
         ("ManagerStatus", "MANAGER STATUS"),
         ("Address", "ADDRESS"),
         ("Reserved", "RESERVED"),
@@ -321,6 +324,7 @@ const TABLE: Table<'_> = Table {
         "Condition",
         "Availability",
         "Role",
+        "Edge",
         "Address",
         "Reserved",
         "Free",
@@ -356,6 +360,7 @@ fn row(node: &Node, current_id: &str) -> Row {
         "Status": state,
         "Availability": output::capitalized(&spec.availability().to_string()),
         "Role": role,
+        "Edge": if node.edge == Some(false) { "no" } else { "yes" },
         "ManagerStatus": manager,
         "Address": &status.address,
         "Reserved": format_resources(node.reserved.as_ref()),

@@ -64,6 +64,10 @@ fn print(status: &GetClusterStatusResponse) -> anyhow::Result<()> {
     }
     output::line(format!("Managers:  {} reachable, {leader}", ratio(status.managers)))?;
     output::line(format!("Nodes:     {} ready{outdated}", ratio(status.nodes)))?;
+    if let Some(edge) = &status.edge_nodes {
+        let nodes = super::cluster::edge::describe(edge);
+        output::line(format!("Edge:      {}/{} ready{outdated}: {nodes}", edge.ready, edge.total))?;
+    }
     let stopped = match status.stopped_services {
         0 => String::new(),
         count => format!(", {count} stopped"),

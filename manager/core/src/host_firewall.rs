@@ -2,6 +2,7 @@
 
 use shoal_proto::v1::{Finding, FindingSeverity, HostCheck, NodeState};
 
+use crate::edge;
 use crate::store::{Node, Store};
 
 fn findings(node: &Node) -> impl Iterator<Item = &Finding> {
@@ -15,9 +16,10 @@ pub fn blocking<'a>(node: &'a Node, port: &str) -> Option<&'a Finding> {
     findings(node).find(|finding| finding.blocked_ports.iter().any(|blocked| blocked == port))
 }
 
-/// Returns whether every node that is not down blocks `port`.
+/// Returns whether every edge node that is not down blocks `port`.
 pub(crate) fn is_blocked_everywhere(store: &Store, port: &str) -> bool {
-    let mut nodes = store.nodes().filter(|node| node.status.state() != NodeState::Down).peekable();
+    let mut nodes =
+        edge::nodes(store).filter(|node| node.status.state() != NodeState::Down).peekable();
     nodes.peek().is_some() && nodes.all(|node| blocking(node, port).is_some())
 }
 

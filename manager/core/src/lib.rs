@@ -16,6 +16,7 @@ pub mod control_loops;
 pub mod cron_schedule;
 pub mod deploy;
 pub mod dispatch;
+pub mod edge;
 pub mod encryption;
 pub mod host_features;
 pub mod host_firewall;

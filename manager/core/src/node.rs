@@ -14,6 +14,7 @@ use shoal_proto::api::time::{std_duration, system_time, timestamp};
 use shoal_proto::v1::{NodeAvailability, NodeRole, NodeState, RemovedNode, TaskState};
 
 use crate::clock_random::Context;
+use crate::edge::{self, EdgeError};
 use crate::raft_membership;
 use crate::settings::Settings;
 use crate::store::{Changes, Node, Object, Store, Task};
@@ -109,6 +110,9 @@ pub enum NodeError {
     /// The node's version does not allow the role.
     #[error(transparent)]
     Version(#[from] VersionError),
+    /// No edge node would remain.
+    #[error(transparent)]
+    Edge(#[from] EdgeError),
     /// A label is malformed.
     #[error("invalid label {label:?}: expected name=value with a non-empty name")]
     Label {
@@ -136,8 +140,8 @@ pub struct NodeUpdate {
 ///
 /// # Errors
 ///
-/// Returns an error if a label has no name, a down node is promoted, or a role change would leave
-/// too few or too many managers.
+/// Returns an error if a label has no name, a down node is promoted, a role change would leave
+/// too few or too many managers, or no edge node would remain.
 pub fn update(
     store: &Store,
     node: &Node,
@@ -178,6 +182,7 @@ pub fn update(
         new.spec.labels.remove(name);
     }
     new.spec.stands_in_for.retain(|former| !update.remove_stand_ins.contains(&former.name));
+    edge::check_change(store, node, Some(&new), changes)?;
     if new != *node {
         changes.update(context, new);
     }
@@ -189,8 +194,9 @@ pub fn update(
 ///
 /// # Errors
 ///
-/// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
-/// fails if it is a manager, its agent is running or it may still run fenced tasks.
+/// Returns an error if the node is a running manager or the last edge node, or quorum would be
+/// lost. Without `force`, also fails if it is a manager, its agent is running or it may still run
+/// fenced tasks.
 pub fn remove(
     store: &Store,
     node: &Node,
@@ -198,6 +204,7 @@ pub fn remove(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), NodeError> {
+    edge::check_change(store, node, None, changes)?;
     remove_entry(store, node, force, context, changes)?;
     unrecorded::records(store, node).into_iter().for_each(|record| changes.put(context, record));
     Ok(())

@@ -409,3 +409,13 @@ pub(crate) fn with_address(mut node: Node) -> Node {
     node.status.address = format!("192.0.2.{}:2377", node.id.bits());
     node
 }
+
+/// Returns a cluster object of the current version that selects edge nodes with `constraints`.
+pub(crate) fn edge_cluster(constraints: &[&str]) -> crate::store::Cluster {
+    let state = shoal_proto::v1::ClusterState {
+        protocol: shoal_proto::PROTOCOL_VERSION,
+        edge_constraints: constraints.iter().map(|text| (*text).to_owned()).collect(),
+        ..Default::default()
+    };
+    crate::store::Cluster { meta: Meta::default(), state }
+}

@@ -51,6 +51,12 @@ pub enum VersionError {
          on the node, or run \"ctl cluster update --cloud-metadata allow\""
     )]
     IgnoresMetadataBlock,
+    /// The node would open published ports even if it is not an edge node.
+    #[error(
+        "the cluster limits published ports to edge nodes, which this node's version would ignore; \
+         upgrade Shoal on the node, or run \"ctl cluster update --edge-nodes all\""
+    )]
+    IgnoresEdgeNodes,
 }
 
 /// Checks that a node with the protocol version `found` may have `role`.
@@ -74,6 +80,11 @@ pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), Versi
         && !Feature::CloudMetadataBlocking.is_in(found)
     {
         return Err(VersionError::IgnoresMetadataBlock);
+    }
+    if store.cluster().is_some_and(|cluster| !cluster.state.edge_constraints.is_empty())
+        && !Feature::EdgeNodes.is_in(found)
+    {
+        return Err(VersionError::IgnoresEdgeNodes);
     }
     Ok(())
 }

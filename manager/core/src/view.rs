@@ -39,6 +39,7 @@ pub fn node(store: &Store, group: &RaftGroup, node: &Node) -> v1::Node {
         NodeRole::Manager => ManagerState::Unreachable,
     };
     view.set_manager(state);
+    view.edge = crate::edge::is_limited(store).then(|| crate::edge::includes(store, node));
     let capacity = scheduler::node_capacity(store, node);
     view.reserved = Some(capacity.reserved);
     view.free = Some(capacity.free);

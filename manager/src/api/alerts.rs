@@ -207,6 +207,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
+        edge_nodes: shoal_core::edge::summary(store),
         recovery: store.recovery().cloned(),
         silences: silence::active(store, SystemTime::now()).cloned().collect(),
         versions: Some(shoal_core::upgrade::versions(store)),

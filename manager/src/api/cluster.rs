@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::time::SystemTime;
 
 use shoal_core::alert::sender::{self, Sender};
+use shoal_core::edge::{self, EdgeError};
 use shoal_core::encryption::{self, EncryptionError};
 use shoal_core::node::longest_validity;
 use shoal_core::settings::Settings;
@@ -34,6 +35,18 @@ fn refused(error: EncryptionError) -> Status {
     Status::failed_precondition(error.to_string())
 }
 
+fn edge_status(error: EdgeError) -> Status {
+    match error {
+        EdgeError::Syntax(_) | EdgeError::TooLarge | EdgeError::SelfReported(_) => {
+            Status::invalid_argument(error.to_string())
+        }
+        EdgeError::OutdatedNodes(_)
+        | EdgeError::Inactive
+        | EdgeError::NoMatch(_)
+        | EdgeError::LastNode { .. } => Status::failed_precondition(error.to_string()),
+    }
+}
+
 pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
     let Cluster { meta, state } = cluster(store)?;
     let cert = |root: &Option<RootCa>| root.clone().unwrap_or_default().cert_pem;
@@ -47,6 +60,7 @@ pub(super) fn describe(store: &Store) -> Result<GetClusterResponse, Status> {
         next_root_pem: cert(&state.next_root),
         waiting_for: ca_rotation::pending_nodes(store),
         encryption: Some(encryption::setting(store)),
+        edge_nodes: edge::summary(store),
         encryption_blockers: encryption::blockers(store),
     })
 }
@@ -114,6 +128,10 @@ impl Api {
                     request.block_cloud_metadata.unwrap_or(settings.block_cloud_metadata);
                 settings.check().map_err(|error| Status::invalid_argument(error.to_string()))?;
                 state.spec = Some(settings.spec());
+                if let Some(selector) = &request.edge_nodes {
+                    edge::check_constraints(store, &selector.constraints).map_err(edge_status)?;
+                    state.edge_constraints.clone_from(&selector.constraints);
+                }
                 if let Some(on) = request.encryption {
                     state.encryption = Some(encryption::switch(store, on).map_err(refused)?);
                 }
@@ -130,7 +148,11 @@ impl Api {
                 }
             })
             .await?;
-        Ok(UpdateClusterResponse { spec: Some(Settings::from_store(&store).spec()), unlock_key })
+        Ok(UpdateClusterResponse {
+            spec: Some(Settings::from_store(&store).spec()),
+            unlock_key,
+            edge_nodes: edge::summary(&store),
+        })
     }
 
     pub(super) async fn begin_key_rotation(&self) -> Result<RotateNetworkKeysResponse, Status> {

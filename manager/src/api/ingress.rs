@@ -27,14 +27,15 @@ impl Ingress for Api {
             name => Some(lookup::stack(&store, name).map_err(not_found)?.id),
         };
         let ports = ingress::settings(&store).ports().map(|port| format!("{port}/tcp"));
-        let node_errors = store.nodes().filter_map(|node| {
+        let node_errors = shoal_core::edge::nodes(&store).filter_map(|node| {
             let error = Some(node.status.warnings.as_ref()?.ingress.clone());
             let blocked = ports.iter().find_map(|port| host_firewall::blocking(node, port));
             let blocked = blocked.map(|finding| finding.summary());
             Some((node.spec.name.clone(), error.filter(|error| !error.is_empty()).or(blocked)?))
         });
         let (routes, node_errors) = (ingress::list_routes(&store, stack), node_errors.collect());
-        Ok(Response::new(ListRoutesResponse { routes, node_errors }))
+        let edge_nodes = shoal_core::edge::summary(&store);
+        Ok(Response::new(ListRoutesResponse { routes, node_errors, edge_nodes }))
     }
 
     async fn get_ingress(

@@ -41,6 +41,7 @@ fn to_status(error: NodeError) -> Status {
         | NodeError::LastManager { .. }
         | NodeError::Quorum { .. }
         | NodeError::TooMany
+        | NodeError::Edge(_)
         | NodeError::Version(_)
         | NodeError::Down { .. } => Status::failed_precondition(message),
     }

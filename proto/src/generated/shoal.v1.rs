@@ -1185,6 +1185,50 @@ crate::grpc::wire_message!(RemoveBackupPolicyRequest);
 crate::grpc::wire_message!(RemoveBackupPolicyResponse);
 crate::grpc::wire_message!(GetBackupKeyRequest);
 crate::grpc::wire_message!(GetBackupKeyResponse);
+/// Selects the edge nodes. All other nodes are private.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeSelector {
+    /// Placement constraints on `node.labels`, `node.role` or `node.id`, all of which an edge node
+    /// satisfies. Without constraints, every node is an edge node.
+    #[prost(string, repeated, tag = "1")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for EdgeSelector {
+    const NAME: &'static str = "EdgeSelector";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EdgeSelector".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EdgeSelector".into()
+    }
+}
+/// The edge nodes of a cluster that limits them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EdgeNodes {
+    /// See EdgeSelector.
+    #[prost(string, repeated, tag = "1")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of edge nodes.
+    #[prost(uint32, tag = "2")]
+    pub total: u32,
+    /// Number of edge nodes that are ready.
+    #[prost(uint32, tag = "3")]
+    pub ready: u32,
+    /// Names of up to 10 edge nodes, sorted.
+    #[prost(string, repeated, tag = "4")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for EdgeNodes {
+    const NAME: &'static str = "EdgeNodes";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.EdgeNodes".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.EdgeNodes".into()
+    }
+}
 /// Metadata that the store maintains for every object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -2243,6 +2287,9 @@ pub struct GetClusterStatusResponse {
     /// Set if the cluster was restored from a backup.
     #[prost(message, optional, tag = "55")]
     pub recovery: ::core::option::Option<ClusterRecovery>,
+    /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
+    #[prost(message, optional, tag = "70")]
+    pub edge_nodes: ::core::option::Option<EdgeNodes>,
 }
 impl ::prost::Name for GetClusterStatusResponse {
     const NAME: &'static str = "GetClusterStatusResponse";
@@ -2772,6 +2819,8 @@ pub enum AlertCondition {
     BackupDamaged = 36,
     /// A backup repository could not be read for its check.
     BackupCheckFailed = 37,
+    /// The cluster limits published ports and routes to edge nodes, and none of them is up.
+    EdgeDown = 70,
     /// A node reports a finding with the severity of a warning.
     HostWarning = 75,
     /// A node reports a finding with the severity of an error.
@@ -2808,6 +2857,7 @@ impl AlertCondition {
             Self::BackupInconsistent => "ALERT_CONDITION_BACKUP_INCONSISTENT",
             Self::BackupDamaged => "ALERT_CONDITION_BACKUP_DAMAGED",
             Self::BackupCheckFailed => "ALERT_CONDITION_BACKUP_CHECK_FAILED",
+            Self::EdgeDown => "ALERT_CONDITION_EDGE_DOWN",
             Self::HostWarning => "ALERT_CONDITION_HOST_WARNING",
             Self::HostError => "ALERT_CONDITION_HOST_ERROR",
         }
@@ -2839,6 +2889,7 @@ impl AlertCondition {
             "ALERT_CONDITION_BACKUP_INCONSISTENT" => Some(Self::BackupInconsistent),
             "ALERT_CONDITION_BACKUP_DAMAGED" => Some(Self::BackupDamaged),
             "ALERT_CONDITION_BACKUP_CHECK_FAILED" => Some(Self::BackupCheckFailed),
+            "ALERT_CONDITION_EDGE_DOWN" => Some(Self::EdgeDown),
             "ALERT_CONDITION_HOST_WARNING" => Some(Self::HostWarning),
             "ALERT_CONDITION_HOST_ERROR" => Some(Self::HostError),
             _ => None,
@@ -11914,6 +11965,10 @@ pub struct Node {
     /// all managers have protocol version 10.
     #[prost(string, tag = "12")]
     pub overlay_address: ::prost::alloc::string::String,
+    /// Whether the node is an edge node. Unset if the cluster does not limit them. Filled in by the
+    /// control API.
+    #[prost(bool, optional, tag = "70")]
+    pub edge: ::core::option::Option<bool>,
 }
 impl ::prost::Name for Node {
     const NAME: &'static str = "Node";
@@ -12088,6 +12143,8 @@ pub enum RouteFailure {
     WriteErrors = 7,
     /// The host firewall of every node blocks the route's port. Nodes do not report this value.
     Blocked = 8,
+    /// No edge node is ready. Nodes do not report this value.
+    NoEdgeNode = 70,
 }
 impl RouteFailure {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -12105,6 +12162,7 @@ impl RouteFailure {
             Self::ServerErrors => "ROUTE_FAILURE_SERVER_ERRORS",
             Self::WriteErrors => "ROUTE_FAILURE_WRITE_ERRORS",
             Self::Blocked => "ROUTE_FAILURE_BLOCKED",
+            Self::NoEdgeNode => "ROUTE_FAILURE_NO_EDGE_NODE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12119,6 +12177,7 @@ impl RouteFailure {
             "ROUTE_FAILURE_SERVER_ERRORS" => Some(Self::ServerErrors),
             "ROUTE_FAILURE_WRITE_ERRORS" => Some(Self::WriteErrors),
             "ROUTE_FAILURE_BLOCKED" => Some(Self::Blocked),
+            "ROUTE_FAILURE_NO_EDGE_NODE" => Some(Self::NoEdgeNode),
             _ => None,
         }
     }
@@ -15316,6 +15375,9 @@ pub struct GetClusterResponse {
     /// URL of the dashboard in notifications, if one is set.
     #[prost(string, tag = "31")]
     pub dashboard_url: ::prost::alloc::string::String,
+    /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
+    #[prost(message, optional, tag = "70")]
+    pub edge_nodes: ::core::option::Option<EdgeNodes>,
 }
 impl ::prost::Name for GetClusterResponse {
     const NAME: &'static str = "GetClusterResponse";
@@ -15355,6 +15417,10 @@ pub struct UpdateClusterRequest {
     /// URL of the dashboard, for links in notifications. Empty removes the links.
     #[prost(string, optional, tag = "31")]
     pub dashboard_url: ::core::option::Option<::prost::alloc::string::String>,
+    /// Replaces the selection of edge nodes. Fails if no ready node matches, or if any node would
+    /// ignore it.
+    #[prost(message, optional, tag = "70")]
+    pub edge_nodes: ::core::option::Option<EdgeSelector>,
 }
 impl ::prost::Name for UpdateClusterRequest {
     const NAME: &'static str = "UpdateClusterRequest";
@@ -15373,6 +15439,9 @@ pub struct UpdateClusterResponse {
     /// Unlock key, if this update enabled autolock.
     #[prost(string, tag = "2")]
     pub unlock_key: ::prost::alloc::string::String,
+    /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
+    #[prost(message, optional, tag = "70")]
+    pub edge_nodes: ::core::option::Option<EdgeNodes>,
 }
 impl ::prost::Name for UpdateClusterResponse {
     const NAME: &'static str = "UpdateClusterResponse";
@@ -25139,6 +25208,9 @@ pub struct ListRoutesResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
+    #[prost(message, optional, tag = "70")]
+    pub edge_nodes: ::core::option::Option<EdgeNodes>,
 }
 impl ::prost::Name for ListRoutesResponse {
     const NAME: &'static str = "ListRoutesResponse";
@@ -29271,6 +29343,9 @@ pub struct Peer {
     /// Whether the cluster is a restored copy whose containers and logs must not reach other hosts.
     #[prost(bool, tag = "55")]
     pub isolated: bool,
+    /// Whether the node is not an edge node: it opens no ingress-mode port and runs no HTTP ingress.
+    #[prost(bool, tag = "70")]
+    pub private: bool,
 }
 impl ::prost::Name for Peer {
     const NAME: &'static str = "Peer";
@@ -30533,6 +30608,9 @@ pub struct ClusterState {
     /// Set once the cluster has been restored from a backup.
     #[prost(message, optional, tag = "55")]
     pub recovery: ::core::option::Option<ClusterRecovery>,
+    /// See EdgeSelector.
+    #[prost(string, repeated, tag = "70")]
+    pub edge_constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ClusterState {
     const NAME: &'static str = "ClusterState";

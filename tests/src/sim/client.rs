@@ -146,6 +146,8 @@ impl Client {
                 settings.rebalance = choice.chance(50);
                 settings.rebalance_interval = Duration::from_secs(1);
                 new.state.spec = Some(settings.spec());
+                let edge = settings.rebalance.then(|| "node.labels.zone!=1".to_owned());
+                new.state.edge_constraints = Vec::from_iter(edge);
                 changes.update(context, new);
                 Some((Operation::Other, changes.into_vec()))
             }

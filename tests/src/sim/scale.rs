@@ -25,6 +25,8 @@ const MEASURED_COPIES: u64 = 4;
 const SERVICES: u64 = 10;
 /// Replicas per service. Each service publishes a port.
 const REPLICAS: u64 = 20;
+/// Default number of edge nodes. `SHOAL_BENCH_EDGE_NODES` overrides it, and 0 selects every node.
+const EDGE_NODES: u64 = 20;
 const MANAGERS: u64 = 3;
 /// Interval between messages to an agent while the cluster is being populated.
 const FILL_PUSH_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,9 +57,13 @@ pub fn run() {
 
 #[allow(clippy::print_stdout)]
 fn measure(agents: u64, tasks: u64) -> Cost {
+    let edge_nodes = std::env::var("SHOAL_BENCH_EDGE_NODES").map_or(EDGE_NODES, |count| {
+        count.parse().expect("SHOAL_BENCH_EDGE_NODES should be a number")
+    });
+    let note = format!("{} edge nodes", if edge_nodes == 0 { agents } else { edge_nodes });
     let record = |what: &str, unit: &str, value: f64| {
         let name = format!("{agents} nodes and {tasks} tasks: {what}");
-        crate::bench_results::Figure::lower("", &name, unit).shoal(&[value]).record();
+        crate::bench_results::Figure::lower("", &name, unit).shoal(&[value]).note(&note).record();
     };
     let mut sim = Sim::large(MANAGERS, agents);
     // Set the meter from the start: the cluster views of this many agents would not fit in memory.
@@ -69,6 +75,9 @@ fn measure(agents: u64, tasks: u64) -> Cost {
         "{agents} agents on {MANAGERS} managers, in one process: joined in {:.1} s of work",
         start.elapsed().as_secs_f64()
     );
+    if edge_nodes > 0 {
+        sim.limit_edge_nodes(edge_nodes);
+    }
     let stacks = tasks / (SERVICES * REPLICAS);
     let (start, virtual_begin, before) = (Instant::now(), sim.world.now, sim.manager_work);
     sim.start(0..stacks, tasks);
@@ -181,6 +190,20 @@ impl Sim {
             assert!(self.world.now < end, "timed out with {} tasks running", self.running_tasks());
             self.next();
         }
+    }
+
+    /// Makes `count` nodes the only edge nodes, and runs until the agents have been updated.
+    fn limit_edge_nodes(&mut self, count: u64) {
+        let leader = self.managers.values_mut().find(|manager| manager.is_leader()).unwrap();
+        let store = leader.published().unwrap().store();
+        let ids = Vec::from_iter((1..=count).map(|host| node_id(host).to_string()));
+        let mut cluster = (**store.cluster().unwrap()).clone();
+        cluster.state.edge_constraints = vec![format!("node.id in ({})", ids.join(", "))];
+        let (mut changes, mut random) = (Changes::default(), || 0_u128);
+        changes.update(&Context { now: self.world.clock(1), random: &mut random }, cluster);
+        leader.propose(0, changes.into_vec());
+        self.measure_idle();
+        assert_eq!(shoal_core::edge::nodes(&self.leader_store().unwrap()).count() as u64, count);
     }
 
     /// Deploys the numbered stacks and runs until `tasks` tasks are running in total.

@@ -11,6 +11,7 @@ use shoal_proto::v1::{
 
 use crate::client::Client;
 use crate::command::ListArgs;
+use crate::command::cluster::edge;
 use crate::ui::listing::{Row, Table};
 use crate::ui::{output, time};
 
@@ -46,7 +47,7 @@ pub(super) async fn run(client: &mut Client, args: List) -> anyhow::Result<()> {
     let request = ListRoutesRequest { stack: args.stack.unwrap_or_default() };
     let listed = client.ingress.list_routes(request).await?.into_inner();
     args.list.print(TABLE, &listed.routes.iter().map(row).collect::<Vec<_>>(), &listed.routes)?;
-    print_failures(&listed);
+    print_remarks(&listed);
     Ok(())
 }
 
@@ -64,7 +65,7 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
         }
         tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
     };
-    print_failures(listed.get_ref());
+    print_remarks(listed.get_ref());
     let is_pending = |status: &RouteStatus| {
         let certificate = status.certificate.as_ref();
         status.route.as_ref().is_some_and(|route| route.tls() != RouteTls::None)
@@ -75,7 +76,11 @@ pub(crate) async fn report_routes(client: &mut Client, stack: String) {
     }
 }
 
-fn print_failures(listed: &ListRoutesResponse) {
+/// Prints which nodes serve the routes, unless all do, and why routes fail.
+fn print_remarks(listed: &ListRoutesResponse) {
+    if let Some(nodes) = listed.edge_nodes.as_ref().filter(|_| !listed.routes.is_empty()) {
+        output::note(format!("Served only by the edge nodes: {}", edge::describe(nodes)));
+    }
     let certificates = listed.routes.iter().filter_map(|route| route.certificate.as_ref());
     let failures: BTreeSet<String> = certificates.filter_map(failure).collect();
     let nodes = listed.node_errors.iter().map(|(node, error)| format!("node {node}: {error}"));

@@ -10,10 +10,10 @@ use crate::ui::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Update {
-    /// Serve HTTP on this port of every node (initially 80)
+    /// Serve HTTP on this port of every edge node (initially 80)
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u32).range(1..=65535))]
     http_port: Option<u32>,
-    /// Serve HTTPS on this port of every node (initially 443)
+    /// Serve HTTPS on this port of every edge node (initially 443)
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u32).range(1..=65535))]
     https_port: Option<u32>,
     /// Accept X-Forwarded-* headers from this address or range

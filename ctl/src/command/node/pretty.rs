@@ -30,6 +30,7 @@ pub(super) fn page(node: &Node) -> String {
         page.list("Findings", status.findings().iter().map(|one| one.summary()));
         page.field("Host addresses", status.host_addresses.join(", "));
         page.field("Availability", spec.availability());
+        page.field("Edge node", node.edge.map_or("", |edge| if edge { "yes" } else { "no" }));
         page.field("Address", &status.address);
         page.field("Overlay Address", &node.overlay_address);
     });

@@ -3,6 +3,7 @@
 //! A changed summary costs a Raft write, so summaries contain no counters or times.
 
 mod backup;
+mod edge;
 mod host;
 mod service;
 mod stack;
@@ -14,10 +15,10 @@ use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time, timestamp};
 use shoal_proto::v1::AlertCondition::{
-    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, HostError,
-    HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable, NetworkPathBroken, NodeDown,
-    QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy, ServiceUnschedulable,
-    VolumeOperationSlow,
+    self, BackupDamaged, CertificateFailed, CrashLoop, DiskFull, DiskNearlyFull, EdgeDown,
+    HostError, HostWarning, IngressFailed, LogShippingFailed, ManagerUnreachable,
+    NetworkPathBroken, NodeDown, QuorumLost, RouteFailing, ServiceDown, ServiceUnhealthy,
+    ServiceUnschedulable, VolumeOperationSlow,
 };
 use shoal_proto::v1::{AlertSeverity, AlertSubject, NodeAvailability, NodeCondition, NodeState};
 use shoal_proto::{AlertId, Feature, Timestamp};
@@ -42,7 +43,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
     match condition {
         QuorumLost | NodeDown | CrashLoop | ServiceUnhealthy | ServiceUnschedulable
         | IngressFailed | NetworkPathBroken | RouteFailing | ServiceDown | DiskFull
-        | BackupDamaged | HostError | VolumeOperationSlow => AlertSeverity::Critical,
+        | BackupDamaged | EdgeDown | HostError | VolumeOperationSlow => AlertSeverity::Critical,
         _ => AlertSeverity::Warning,
     }
 }
@@ -50,7 +51,7 @@ fn severity(condition: AlertCondition) -> AlertSeverity {
 /// Returns how long a problem must last before it raises an alert.
 fn grace_period(store: &Store, condition: AlertCondition) -> Duration {
     Duration::from_secs(match condition {
-        ServiceUnschedulable | IngressFailed | HostError | HostWarning => 10,
+        ServiceUnschedulable | IngressFailed | HostError | HostWarning | EdgeDown => 10,
         ManagerUnreachable | LogShippingFailed => 30,
         // Nodes report one burst of errors as recent for slightly more than a minute.
         RouteFailing => 75,
@@ -87,6 +88,7 @@ pub(super) fn scan(
     let nodes = store.nodes().filter(|node| !store.is_isolated_from(node.id));
     nodes.for_each(|node| scan.node(node, unreachable));
     scan.network_paths();
+    scan.edge_nodes();
     for service in store.services().filter(|service| !service.removing && !service.is_stopped()) {
         scan.service(service, &routes, interruptions);
     }

@@ -87,6 +87,23 @@ fn undelivered_alert_survives_its_recovery_and_a_leader_change() {
 }
 
 #[test]
+fn loss_of_all_edge_nodes_raises_an_alert_even_if_they_are_drained() {
+    let (mut fixture, mut edge) = (Fixture::new(), node(1));
+    fixture.cluster.put(crate::testing::edge_cluster(&[&format!("node.id=={}", edge.id)]));
+    edge.spec.set_availability(NodeAvailability::Drain);
+    edge.status.set_state(NodeState::Down);
+    fixture.cluster.put(edge);
+    fixture.set_node(2, NodeState::Ready);
+    fixture.after(0);
+    assert_eq!(fixture.after(11), NONE, "nothing is published");
+    fixture.cluster.put(crate::testing::networked_service(1, 1, true));
+    fixture.after(0);
+    assert_eq!(fixture.after(11), ["edge_down"]);
+    fixture.set_node(1, NodeState::Ready);
+    assert_eq!(fixture.after(1), NONE);
+}
+
+#[test]
 fn joining_node_is_not_reported_as_down() {
     let (mut fixture, mut joining) = (Fixture::new(), node(1));
     joining.status.set_state(NodeState::Down);

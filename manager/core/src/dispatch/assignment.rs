@@ -139,21 +139,27 @@ impl Assignments {
         });
         let topics = followed.chain(left);
         // Most topics are unchanged.
-        let topics: Vec<_> = topics.filter(|(_, before, now)| !before.ptr_eq(now)).collect();
+        let topics = topics.filter(|(_, before, now)| !before.ptr_eq(now));
+        let mut changed = Vec::new();
+        for (topic, before, now) in topics {
+            changed.extend(now.since(before).map(|(key, entry)| (key, topic, entry)));
+        }
+        // A key has the same entry in all of its topics, so any of its changes can stand for all.
+        changed.sort_by_key(|(key, _, _)| *key);
+        changed.dedup_by_key(|(key, _, _)| *key);
+        let published = old.topic_entries(Topic::Published, 0).unwrap_or(&none);
         let mut shared = Vec::new();
-        for (index, (topic, before, now)) in topics.iter().enumerate() {
-            for (key, entry) in now.since(before) {
-                let differs =
-                    |(_, old, new): &(_, &Entries, &Entries)| old.get(key) != new.get(key);
-                if topics[..index].iter().any(differs) {
-                    continue;
-                }
-                match entry.or_else(|| self.entry(key)) {
-                    // The node may already have this entry through another topic.
-                    Some(entry) if matches!(topic, Topic::Network(_)) && old.has(key, entry) => {}
-                    Some(entry) => shared.push(entry.0.clone()),
-                    None => changes.extend(removal(key)),
-                }
+        for (key, topic, entry) in changed {
+            // The node may have the entry through another topic. Searching all of its networks for
+            // each new entry would cost more than to repeat the few that two networks share.
+            let is_known = |now: &Entry| match entry {
+                Some(_) => matches!(topic, Topic::Network(_)) && published.get(key) == Some(now),
+                None => old.has(key, now),
+            };
+            match entry.or_else(|| self.entry(key)) {
+                Some(entry) if is_known(entry) => {}
+                Some(entry) => shared.push(entry.0.clone()),
+                None => changes.extend(removal(key)),
             }
         }
         shared

@@ -16,22 +16,26 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use prost::Message as _;
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, PublishMode, TaskState};
+use shoal_proto::v1::{AssignmentChange, NodeState, PayloadKind, Peer, TaskState};
 use shoal_proto::{ContainerId, NetworkId, NodeId, PayloadId, ServiceId, TaskId};
 
+use crate::edge;
 use crate::settings::Settings;
 use crate::store::{Event, Key, Node, Object, Service, SingletonId, Store, Task};
 
 pub(crate) use entries::{Entries, Entry};
 
+/// Number of subscriptions up to which a commit's affected nodes are always listed exactly.
+const MIN_LISTED_SUBSCRIPTIONS: usize = 1024;
+
 /// A group of catalog entries that nodes subscribe to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
-    /// Node addresses. Sent to all nodes, because firewall rules need them even on a node without
-    /// networks.
+    /// Node addresses and the settings of the HTTP ingress. Sent to all nodes, because firewall
+    /// rules need the addresses even on a node without networks.
     Peers,
-    /// Services with routing mesh ports or HTTP routes, and the settings and certificates of the
-    /// HTTP ingress. Sent to all nodes, which forward traffic to those services.
+    /// Services with routing mesh ports or HTTP routes, and the certificates of the HTTP ingress.
+    /// Sent to the edge nodes, which forward traffic to those services.
     Published,
     /// Cluster-wide registry credentials. Sent to all nodes.
     RegistryAuths,
@@ -53,6 +57,8 @@ pub struct Catalog {
     node_networks: OrdMap<NodeId, OrdMap<NetworkId, usize>>,
     /// The nodes attached to each network.
     nodes: OrdMap<NetworkId, OrdSet<NodeId>>,
+    /// The subscribers of [`Topic::Published`], or `None` for all nodes.
+    edge_nodes: Option<OrdSet<NodeId>>,
     serving: OrdMap<ServiceId, ServingTasks>,
     node_versions: NodeVersions,
 }
@@ -61,7 +67,7 @@ pub struct Catalog {
 /// change detection and ignored in comparisons.
 #[derive(Debug, Clone, Default)]
 struct NodeVersions {
-    /// Store version at which the catalog was built. The default for nodes without an entry.
+    /// Store version at which all nodes last changed. The default for nodes without an entry.
     initial: u64,
     nodes: OrdMap<NodeId, u64>,
 }
@@ -159,10 +165,12 @@ impl Catalog {
                 {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
-                // Every peer carries the settings for encryption, cloud metadata and isolation.
+                // Every peer carries the settings for encryption, cloud metadata, isolation and
+                // edge nodes.
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
                     if old.state.encryption != new.state.encryption
                         || old.state.spec != new.state.spec
+                        || old.state.edge_constraints != new.state.edge_constraints
                         || old.state.recovery != new.state.recovery =>
                 {
                     touched.extend(store.nodes().map(|node| Key::Node(node.id)));
@@ -184,7 +192,9 @@ impl Catalog {
     pub(crate) fn subscriptions(&self, node: NodeId) -> impl Iterator<Item = Topic> + '_ {
         let networks =
             self.node_networks.get(&node).into_iter().flat_map(|networks| networks.keys());
+        let is_edge = self.edge_nodes.as_ref().is_none_or(|nodes| nodes.contains(&node));
         let topics = [Topic::Peers, Topic::Published, Topic::RegistryAuths].into_iter();
+        let topics = topics.filter(move |topic| is_edge || *topic != Topic::Published);
         topics.chain(networks.copied().map(Topic::Network))
     }
 
@@ -217,10 +227,19 @@ impl<'a> Update<'a> {
 
     /// Rebuilds the entries for the `touched` objects and for the objects that depend on them.
     fn run(mut self, mut touched: BTreeSet<Key>) -> AffectedNodes {
+        let is_limited = edge::is_limited(self.store);
+        if is_limited != self.catalog.edge_nodes.is_some() {
+            self.catalog.edge_nodes = is_limited.then(OrdSet::new);
+            self.catalog.node_versions =
+                NodeVersions { initial: self.store.version(), ..NodeVersions::default() };
+            self.affected.all = true;
+            touched.extend(self.store.nodes().map(|node| Key::Node(node.id)));
+        }
         while let Some(key) = touched.pop_first() {
             match key {
                 Key::Node(id) => self.node(id),
-                Key::Cluster(_) | Key::Certificate(_) => self.http_ingress(key),
+                Key::Cluster(_) => self.http_ingress(key, Topic::Peers),
+                Key::Certificate(_) => self.http_ingress(key, Topic::Published),
                 Key::Network(id) => self.network(id, &mut touched),
                 Key::Service(id) => self.service(id, &mut touched),
                 Key::Task(id) => self.task(id, &mut touched),
@@ -229,16 +248,28 @@ impl<'a> Update<'a> {
                 _ => {}
             }
         }
+        self.add_subscribers();
+        self.affected
+    }
+
+    /// Marks the subscribers of the changed topics as affected.
+    fn add_subscribers(&mut self) {
+        let mut groups: Vec<&OrdSet<NodeId>> = Vec::new();
         for topic in &self.changed {
-            match topic {
-                Topic::Peers | Topic::Published | Topic::RegistryAuths => self.affected.all = true,
-                Topic::Network(network) => {
-                    let nodes = self.catalog.nodes.get(network);
-                    self.affected.nodes.extend(nodes.into_iter().flatten());
+            match (topic, &self.catalog.edge_nodes) {
+                (Topic::Network(network), _) => groups.extend(self.catalog.nodes.get(network)),
+                (Topic::Published, Some(nodes)) => groups.push(nodes),
+                (Topic::Peers | Topic::Published | Topic::RegistryAuths, _) => {
+                    self.affected.all = true;
                 }
             }
         }
-        self.affected
+        // A large commit would list each node many times, which costs more than waking all nodes.
+        let limit = self.catalog.node_networks.len().max(MIN_LISTED_SUBSCRIPTIONS);
+        self.affected.all |= groups.iter().map(|nodes| nodes.len()).sum::<usize>() > limit;
+        if !self.affected.all {
+            self.affected.nodes.extend(groups.into_iter().flatten());
+        }
     }
 
     /// Records that the node-specific assignments of `node` have changed.
@@ -281,6 +312,13 @@ impl<'a> Update<'a> {
     }
 
     fn node(&mut self, id: NodeId) {
+        let is_edge = self.store.node(id).is_some_and(|node| edge::includes(self.store, node));
+        if let Some(nodes) = &mut self.catalog.edge_nodes
+            && nodes.contains(&id) != is_edge
+        {
+            insert_if(is_edge, nodes, id);
+            self.mark_node_changed(id);
+        }
         let node = self.store.node(id).filter(|node| !node.status.address.is_empty());
         let change = node.map(|node| Change::Peer(peer(self.store, node)));
         self.publish(Key::Node(id), change, BTreeSet::from([Topic::Peers]).into());
@@ -308,8 +346,13 @@ impl<'a> Update<'a> {
     fn service(&mut self, id: ServiceId, touched: &mut BTreeSet<Key>) {
         let key = Key::Service(id);
         let service = self.store.service(id);
-        let is_published = service.is_some_and(|service| is_published(service));
-        let attached = service.map(|service| networks_of(service)).unwrap_or_default();
+        let is_published = service.is_some_and(|service| service.is_published());
+        let mut attached = service.map(|service| networks_of(service)).unwrap_or_default();
+        if is_published {
+            // During an update, tasks on the service's former networks still receive connections.
+            let tasks = self.store.service_tasks(id).filter(|task| is_placed(task));
+            attached.extend(tasks.flat_map(|task| &task.networks).map(|held| held.network));
+        }
         let topics = topics(is_published, attached.iter().copied());
         let before = self.catalog.entry_topics.get(&key).cloned().unwrap_or_default();
         if topics != *before {
@@ -339,7 +382,11 @@ impl<'a> Update<'a> {
             let networks = task.networks.iter().map(|held| held.network).collect();
             Some(Holder { node: task.node?, networks, service: Some(task.service) })
         });
-        let before = self.set_holder(key, holder);
+        let before = self.set_holder(key, holder.clone());
+        if before != holder {
+            let holders = before.iter().chain(&holder);
+            touched.extend(holders.filter_map(|holder| moved_service(self.store, holder)));
+        }
         let service = task.map(|task| task.service).or(before.and_then(|before| before.service));
         let Some(service) = service else { return };
         let is_reachable = task.is_some_and(|task| is_endpoint(task) && !self.store.is_lost(task));
@@ -392,9 +439,9 @@ impl<'a> Update<'a> {
     }
 
     /// Publishes the settings or a certificate of the HTTP ingress.
-    fn http_ingress(&mut self, key: Key) {
+    fn http_ingress(&mut self, key: Key, topic: Topic) {
         let change = self.store.object(key).as_ref().and_then(discovery::http_ingress);
-        let topics: BTreeSet<Topic> = change.iter().map(|_| Topic::Published).collect();
+        let topics: BTreeSet<Topic> = change.iter().map(|_| topic).collect();
         self.publish(key, change, topics.into());
     }
 
@@ -483,15 +530,15 @@ fn topics(is_published: bool, networks: impl IntoIterator<Item = NetworkId>) -> 
     is_published.then_some(Topic::Published).into_iter().chain(networks).collect()
 }
 
-fn is_published(service: &Service) -> bool {
-    // A service that is being removed stays reachable, so that its requests can finish.
-    !service.spec.routes.is_empty()
-        || service.ports.iter().any(|port| port.mode() == PublishMode::Ingress)
-}
-
 fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
     attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
+}
+
+/// Returns the holder's service if it is published and has left one of the holder's networks.
+fn moved_service(store: &Store, holder: &Holder) -> Option<Key> {
+    let service = store.service(holder.service?).filter(|service| service.is_published())?;
+    (!holder.networks.is_subset(&networks_of(service))).then_some(Key::Service(service.id))
 }
 
 fn liveness_changed(event: &Event) -> bool {
@@ -519,6 +566,7 @@ fn peer(store: &Store, node: &Node) -> Peer {
         host_addresses: node.status.host_addresses.clone(),
         heartbeat_expired: is_down(node),
         encryption,
+        private: !edge::includes(store, node),
         isolated: store.is_isolated(),
         block_cloud_metadata: Settings::from_store(store).block_cloud_metadata,
     }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use shoal_proto::Feature;
 use shoal_proto::v1::{FailingRoute, HttpRoute, NodeState, RouteFailure, RoutedPort};
 
-use crate::host_firewall;
 use crate::store::{Node, Service, Store, Task, cluster_protocol};
 use crate::text::MAX_TEXT_LEN;
+use crate::{edge, host_firewall};
 
 /// Maximum number of failing routes that are stored per node.
 const MAX_FAILING_ROUTES: usize = 100;
@@ -57,9 +57,19 @@ pub(super) fn is_port_check_pending(store: &Store, service: &Service, route: &Ht
 
 /// Returns a failure if no client can reach the ingress on the TCP port.
 pub(super) fn blocked(store: &Store, port: u16) -> Option<Failure> {
+    if edge::summary(store).is_some_and(|edge| edge.ready == 0) {
+        return Some(Failure {
+            kind: RouteFailure::NoEdgeNode,
+            reason: "no edge node is ready".to_owned(),
+            next_step: "Start one, or select others with `ctl cluster update --edge-nodes`."
+                .to_owned(),
+            is_recent: true,
+        });
+    }
+    let node = if edge::is_limited(store) { "edge node" } else { "node" };
     host_firewall::is_blocked_everywhere(store, &format!("{port}/tcp")).then(|| Failure {
         kind: RouteFailure::Blocked,
-        reason: format!("the firewall of every node blocks port {port}"),
+        reason: format!("the firewall of every {node} blocks port {port}"),
         next_step: "`ctl node check` prints the command that opens it.".to_owned(),
         is_recent: true,
     })
@@ -74,7 +84,7 @@ pub(crate) struct Reports<'a> {
 impl<'a> Reports<'a> {
     pub(crate) fn new(store: &'a Store) -> Self {
         let mut routes = BTreeMap::new();
-        for node in store.nodes().filter(|node| node.status.state() != NodeState::Down) {
+        for node in edge::nodes(store).filter(|node| node.status.state() != NodeState::Down) {
             for new in node.status.warnings.iter().flat_map(|all| &all.failing_routes) {
                 let old = routes.entry((&*new.host, &*new.path)).or_insert((new, &**node));
                 if (!new.recent, new.failure) < (!old.0.recent, old.0.failure) {
@@ -97,7 +107,10 @@ impl<'a> Reports<'a> {
         let (report, node) = self.routes.get(&(&*route.host, &*route.path))?;
         let logs = format!("`ctl service logs {name}`");
         let (reason, next_step) = match report.failure() {
-            RouteFailure::Unspecified | RouteFailure::ConnectionRefused | RouteFailure::Blocked => {
+            RouteFailure::Unspecified
+            | RouteFailure::ConnectionRefused
+            | RouteFailure::Blocked
+            | RouteFailure::NoEdgeNode => {
                 return None;
             }
             RouteFailure::TlsBackend => (

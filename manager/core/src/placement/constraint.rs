@@ -231,6 +231,11 @@ fn architecture(name: &str) -> &str {
 }
 
 impl Constraint {
+    /// Returns whether a node reports the constraint's attribute itself, and could thus forge it.
+    pub(crate) fn is_self_reported(&self) -> bool {
+        !matches!(self.subject, Subject::Id | Subject::Role | Subject::Label(_))
+    }
+
     /// Returns whether the node satisfies the constraint. A missing label is not equal to, less
     /// than or greater than any value.
     #[must_use]

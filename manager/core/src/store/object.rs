@@ -201,6 +201,13 @@ pub enum ServiceMode {
 }
 
 impl Service {
+    /// Returns whether edge nodes forward to the service, through an ingress-mode port or a route.
+    /// That continues while the service is being removed, so that its requests can finish.
+    pub(crate) fn is_published(&self) -> bool {
+        !self.spec.routes.is_empty()
+            || self.ports.iter().any(|port| port.mode() == shoal_proto::v1::PublishMode::Ingress)
+    }
+
     /// Returns the image in the current spec.
     #[must_use]
     pub fn image(&self) -> &str {

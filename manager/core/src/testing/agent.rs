@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{self, NodeState, PayloadKind, PublishMode, TaskState};
+use shoal_proto::v1::{self, NodeState, PayloadKind, TaskState};
 use shoal_proto::{NetworkId, NodeId};
 
 use crate::dispatch::catalog::discovery::{self, frontend};
@@ -68,6 +68,10 @@ impl Agent {
         let held = live().flat_map(|task| &task.networks);
         let held = held.chain(own.flat_map(|container| &container.networks));
         let here: BTreeSet<NetworkId> = held.map(|held| held.network).collect();
+        let is_edge = !crate::edge::is_limited(store)
+            || crate::edge::nodes(store).any(|edge| edge.id == node);
+        let is_published = |service: &Service| is_edge && service.is_published();
+        let networks_of = |service: &Service| networks_of(store, service);
         let published = store.services().filter(|service| is_published(service));
         // The node forwards into the networks of published services.
         let networks: BTreeSet<NetworkId> = here
@@ -117,6 +121,7 @@ impl Agent {
                     host_addresses: node.status.host_addresses.clone(),
                     heartbeat_expired: node.status.state() == NodeState::Down,
                     encryption: crate::encryption::peer(store, node),
+                    private: !crate::edge::includes(store, node),
                     isolated: store.is_isolated(),
                     block_cloud_metadata: crate::settings::Settings::from_store(store)
                         .block_cloud_metadata,
@@ -143,13 +148,12 @@ impl Agent {
     }
 }
 
-fn is_published(service: &Service) -> bool {
-    service.ports.iter().any(|port| port.mode() == PublishMode::Ingress)
-}
-
-fn networks_of(service: &Service) -> Vec<NetworkId> {
+fn networks_of(store: &Store, service: &Service) -> Vec<NetworkId> {
     let attached = service.spec.task.iter().flat_map(|spec| &spec.networks);
-    attached.filter_map(|attached| attached.network_id.parse().ok()).collect()
+    let tasks = store.service_tasks(service.id).filter(|_| service.is_published());
+    let tasks = tasks.filter(|task| task.node.is_some() && task.holds_resources());
+    let held = tasks.flat_map(|task| &task.networks).map(|held| held.network);
+    attached.filter_map(|attached| attached.network_id.parse().ok()).chain(held).collect()
 }
 
 fn endpoints(store: &Store, service: &Service) -> Vec<v1::Endpoint> {

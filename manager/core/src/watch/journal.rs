@@ -95,6 +95,12 @@ impl Affected<'_> {
                 self.subjects.extend(Subject::from_key(Key::Task(new.id)));
                 return;
             }
+            Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }
+                if old.state.edge_constraints != new.state.edge_constraints =>
+            {
+                let nodes = self.store.nodes().map(|node| Key::Node(node.id));
+                self.subjects.extend(nodes.filter_map(Subject::from_key));
+            }
             // Tasks on a down node do not count as running.
             Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) }
                 if old.status.state != new.status.state =>

@@ -6,10 +6,10 @@ use shoal_proto::{NodeId, PayloadId, TaskId};
 
 use super::Assignments;
 use crate::dispatch::catalog::Catalog;
-use crate::store::{Meta, Payload, Service, Task};
+use crate::store::{Certificate, Key, Meta, Payload, Service, Task};
 use crate::testing::{
-    Agent, Cluster, attached_task, network, networked_service, placed, port, service, spec_of,
-    standalone_container, task, task_spec_of,
+    Agent, Cluster, attached_task, edge_cluster, network, networked_service, node, placed, port,
+    service, spec_of, standalone_container, task, task_spec_of,
 };
 
 const HERE: NodeId = NodeId::from_bits(1);
@@ -171,4 +171,53 @@ fn frontend_includes_names_and_aliases() {
         .expect("the service is published on this node");
     assert_eq!((received.name.as_str(), received.short_name.as_str()), ("app_web", "web"));
     assert_eq!(received.networks[0].aliases, ["www"]);
+}
+
+#[test]
+fn private_node_receives_only_the_services_on_its_networks() {
+    let mut cluster = Cluster::default();
+    cluster.put(node(1));
+    cluster.put(node(3));
+    cluster.put(edge_cluster(&[&format!("node.id=={HERE}")]));
+    for number in 1..=2 {
+        cluster.put(network(number, &format!("net-{number}"), ""));
+        cluster.put(networked_service(number, number, true));
+    }
+    cluster.put(attached_task(1, &networked_service(1, 1, true), 1, 2, TaskState::Running));
+    let known = |cluster: &Cluster| {
+        [1, 2, 3]
+            .map(|node| agent(cluster, node))
+            .map(|one| (one.services.len(), one.serving_count()))
+    };
+    assert_eq!(known(&cluster), [(2, 1), (1, 1), (0, 0)]);
+
+    // The old task stays reachable while an update moves its service to another network.
+    cluster.put(networked_service(1, 2, true));
+    assert_eq!(known(&cluster), [(2, 1), (1, 1), (0, 0)]);
+    assert_eq!(agent(&cluster, 1).networks.len(), 2);
+}
+
+#[test]
+fn only_edge_nodes_hold_certificates_and_challenges() {
+    let mut cluster = Cluster::default();
+    cluster.put(node(1));
+    let id = shoal_proto::CertificateId::from_bits(1);
+    cluster.put(Certificate {
+        id,
+        meta: Meta::default(),
+        status: Default::default(),
+        pem: Some(Default::default()),
+        source: String::new(),
+        challenges: [("token".to_owned(), "proof".to_owned())].into(),
+        rejections: 0,
+        unused: false,
+    });
+    let [edge, private] = ["node.role==worker", "node.role==manager"].map(|constraint| {
+        cluster.put(edge_cluster(&[constraint]));
+        assigned(&cluster, HERE)
+    });
+    let key = Key::Certificate(id);
+    assert!(edge.entry(key).is_some() && private.entry(key).is_none());
+    let removal = Some(Change::RemoveCertificate(id.to_string()));
+    assert!(private.since(&edge).changes.iter().any(|one| one.change == removal));
 }

@@ -11,8 +11,8 @@ use super::{AffectedNodes, Catalog, Topic};
 use crate::dispatch::session::Session;
 use crate::store::{Change, Key, Meta, Object, Observation, Payload, Service, Store, Task};
 use crate::testing::{
-    Agent, Cluster, Lcg, attached_task, network, networked_service, node, standalone_container,
-    task_spec_of, with_address,
+    Agent, Cluster, Lcg, attached_task, edge_cluster, network, networked_service, node,
+    standalone_container, task_spec_of, with_address,
 };
 
 const NODES: u128 = 3;
@@ -50,7 +50,7 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
     let mut web = networked_service(number % 3 + 1, net, random.below(3) == 0);
     let known = cluster.store.task(TaskId::from_bits(number));
     let mut gone = Vec::new();
-    let object: Object = match (random.below(23), known) {
+    let object: Object = match (random.below(25), known) {
         (0, _) => {
             let mut network = network(net, &format!("net-{net}"), "");
             Arc::make_mut(&mut network.spec).internal = random.below(2) == 0;
@@ -75,6 +75,18 @@ fn any_change(cluster: &Cluster, random: &mut Lcg) -> Vec<Change> {
                 let seen = Observation::Status(node.status);
                 return vec![Change::Observe { node: node.id, seen }];
             }
+            node.into()
+        }
+        (23, _) => {
+            let choices: [&[&str]; 3] = [&[], &["node.labels.edge==1"], &["node.labels.edge!=1"]];
+            edge_cluster(choices[random.below(3) as usize]).into()
+        }
+        (24, _) => {
+            let Some(node) = cluster.store.node(NodeId::from_bits(node_number)) else {
+                return gone;
+            };
+            let mut node = (**node).clone();
+            node.spec.labels.insert("edge".to_owned(), random.below(2).to_string());
             node.into()
         }
         (6 | 7, _) => standalone_container(number, net, node_number).into(),
@@ -178,4 +190,20 @@ fn resync_shares_unchanged_entries() {
     cluster.put(network(1, "net", ""));
     catalog.resync(&cluster.store);
     assert!(catalog.entries(Topic::Peers).ptr_eq(&peers));
+}
+
+#[test]
+fn published_task_wakes_only_edge_nodes_and_its_network() {
+    let mut cluster = Cluster::default();
+    for number in 1..=NODES {
+        cluster.put(with_address(node(number)));
+    }
+    cluster.put(edge_cluster(&[&format!("node.id=={}", node(1).id)]));
+    cluster.put(network(1, "net", ""));
+    let web = networked_service(1, 1, true);
+    cluster.put(web.clone());
+    let mut catalog = Catalog::from_store(&cluster.store);
+    let events = cluster.put(attached_task(1, &web, 1, 2, TaskState::Running));
+    let expected = AffectedNodes { all: false, nodes: [node(1).id, node(2).id].into() };
+    assert_eq!(catalog.observe(&cluster.store, &events), expected);
 }

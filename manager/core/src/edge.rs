@@ -1,0 +1,168 @@
+//! Edge nodes: the nodes that open ingress-mode ports and run the HTTP(S) ingress. By default, these
+//! are all nodes. With constraints, the other nodes are private (decision 0108).
+//!
+//! Edge nodes receive the keys of all certificates, so only attributes that an operator controls
+//! can select them.
+
+use std::sync::Arc;
+
+use shoal_proto::Feature;
+use shoal_proto::v1::{EdgeNodes, NodeState};
+
+use crate::placement::{Constraint, ConstraintError, PlacementRules};
+use crate::store::{Changes, Node, Object, Store, cluster_protocol};
+
+const MAX_CONSTRAINTS: usize = 16;
+const MAX_CONSTRAINT_LEN: usize = 1024;
+/// Maximum number of node names in a summary or an error.
+const MAX_NAMES: usize = 10;
+
+/// Error returned when the edge nodes cannot be changed as requested.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EdgeError {
+    /// A constraint cannot be parsed.
+    #[error(transparent)]
+    Syntax(#[from] ConstraintError),
+    /// The constraints exceed their limits.
+    #[error(
+        "invalid edge constraints: expected at most {MAX_CONSTRAINTS}, each one line of at most \
+         {MAX_CONSTRAINT_LEN} bytes"
+    )]
+    TooLarge,
+    /// A constraint uses an attribute that a node can forge.
+    #[error(
+        "cannot select edge nodes with {0:?}: nodes report that attribute themselves, so any node \
+         could obtain the TLS keys; use node.labels.NAME, node.role or node.id"
+    )]
+    SelfReported(String),
+    /// Nodes would keep their ports open.
+    #[error(
+        "cannot limit the edge nodes, because these nodes would ignore the setting: {0}; upgrade \
+         Shoal on them, or remove them"
+    )]
+    OutdatedNodes(String),
+    /// The managers cannot store the setting yet.
+    #[error("cannot limit the edge nodes until all managers are upgraded; see \"ctl status\"")]
+    Inactive,
+    /// The constraints select no node that is ready.
+    #[error(
+        "no ready node matches {0}, so published ports and routes would be unreachable; label a \
+         node first with \"ctl node update --label-add NAME=VALUE NODE\""
+    )]
+    NoMatch(String),
+    /// A change to a node would leave no edge node in its place.
+    #[error(
+        "node {name} is an edge node and no other is ready, so published ports and routes would \
+         be unreachable; first make another node match {constraints}, or run \"ctl cluster update \
+         --edge-nodes all\""
+    )]
+    LastNode {
+        /// The node.
+        name: String,
+        /// The cluster's constraints.
+        constraints: String,
+    },
+}
+
+/// Returns the constraints that select the edge nodes.
+pub(crate) fn constraints(store: &Store) -> &[String] {
+    store.cluster().map_or(&[], |cluster| cluster.state.edge_constraints.as_slice())
+}
+
+/// Returns whether the cluster limits its edge nodes.
+pub(crate) fn is_limited(store: &Store) -> bool {
+    !constraints(store).is_empty()
+}
+
+/// Returns whether `node` is an edge node.
+pub(crate) fn includes(store: &Store, node: &Node) -> bool {
+    !is_limited(store)
+        || PlacementRules::from_constraints(constraints(store)).violation(node).is_none()
+}
+
+/// Returns the edge nodes, including those that are down.
+pub fn nodes(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
+    matching(store, PlacementRules::from_constraints(constraints(store)))
+}
+
+fn matching(store: &Store, rules: PlacementRules) -> impl Iterator<Item = &Arc<Node>> {
+    let matching = store.nodes().filter(move |node| rules.violation(node).is_none());
+    matching.filter(move |node| !store.is_isolated_from(node.id))
+}
+
+/// Returns whether the node serves clients. It still does while only its agent restarts.
+fn is_ready(node: &Node) -> bool {
+    node.status.state() == NodeState::Ready && !node.is_shutting_down()
+}
+
+/// Summarizes the edge nodes, or returns `None` if the cluster does not limit them.
+#[must_use]
+pub fn summary(store: &Store) -> Option<EdgeNodes> {
+    let mut all: Vec<_> = is_limited(store).then(|| nodes(store).collect())?;
+    all.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    Some(EdgeNodes {
+        constraints: constraints(store).to_vec(),
+        total: all.len() as u32,
+        ready: all.iter().filter(|node| is_ready(node)).count() as u32,
+        names: all.iter().take(MAX_NAMES).map(|node| node.spec.name.clone()).collect(),
+    })
+}
+
+/// Checks new constraints. An empty list selects every node and is always valid.
+///
+/// # Errors
+///
+/// Returns an error if a constraint is invalid or unsafe, a node would ignore the setting, or no
+/// ready node matches.
+pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeError> {
+    if texts.is_empty() {
+        return Ok(());
+    }
+    let fits = |text: &String| text.len() <= MAX_CONSTRAINT_LEN && !text.contains(char::is_control);
+    if texts.len() > MAX_CONSTRAINTS || !texts.iter().all(fits) {
+        return Err(EdgeError::TooLarge);
+    }
+    for text in texts {
+        if text.parse::<Constraint>()?.is_self_reported() {
+            return Err(EdgeError::SelfReported(text.clone()));
+        }
+    }
+    // A node that has not reported its version is checked when it connects.
+    let is_outdated = |protocol| protocol != 0 && !Feature::EdgeNodes.is_in(protocol);
+    let outdated = store.nodes().filter(|node| is_outdated(node.description.protocol));
+    let names: Vec<&str> = outdated.map(|node| node.spec.name.as_str()).take(MAX_NAMES).collect();
+    if !names.is_empty() {
+        return Err(EdgeError::OutdatedNodes(names.join(", ")));
+    }
+    if !Feature::EdgeNodes.is_in(cluster_protocol(store)) {
+        return Err(EdgeError::Inactive);
+    }
+    match matching(store, PlacementRules::from_constraints(texts)).any(|node| is_ready(node)) {
+        true => Ok(()),
+        false => Err(EdgeError::NoMatch(texts.join(" and "))),
+    }
+}
+
+/// Checks that another edge node remains if `old` becomes `new` or, without `new`, is removed. The
+/// commit then depends on that node, so that concurrent changes cannot remove both.
+pub(crate) fn check_change(
+    store: &Store,
+    old: &Node,
+    new: Option<&Node>,
+    changes: &mut Changes,
+) -> Result<(), EdgeError> {
+    if !is_limited(store) || !includes(store, old) || new.is_some_and(|new| includes(store, new)) {
+        return Ok(());
+    }
+    let mut others = nodes(store).filter(|other| other.id != old.id);
+    let other = others.find(|other| is_ready(other) || !is_ready(old));
+    let other = other.ok_or_else(|| EdgeError::LastNode {
+        name: old.spec.name.clone(),
+        constraints: constraints(store).join(" and "),
+    })?;
+    changes.expect(&Object::Node(Arc::clone(other)));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;
