@@ -1,5 +1,6 @@
 //! Node-wide services and state, shared by all containers.
 
+mod assignments;
 mod cluster_view;
 pub(crate) mod disk;
 mod docker_sockets;
@@ -47,6 +48,7 @@ use crate::task_logs::TaskLogs;
 use crate::volume::Volumes;
 use crate::volume::local_copies::LocalCopies;
 
+pub(crate) use assignments::Assigned;
 pub(crate) use cluster_view::ClusterView;
 pub use docker_sockets::DockerSockets;
 pub(crate) use events::EventLog;

@@ -24,14 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 use shoal_findings::HostCheck;
+use shoal_ingress::IngressConfig;
 use shoal_proto::lookup::{self, LookupError, TaskNames};
-use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{Assignments, ProxyUpdate, Task, TaskState};
+use shoal_proto::v1::{Assignments, Network, Task, TaskState};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{Instrument, Span};
 
-pub(crate) use assignments::{Assigned, mtu};
+pub(crate) use assignments::mtu;
 pub use cleanup::collect_garbage;
 pub(crate) use cleanup::{purge_files, release, release_run};
 pub(crate) use container::{effective_spec, image_with, labels, name, settings};
@@ -39,7 +39,8 @@ pub(crate) use events::emit_event;
 pub(crate) use stop::stop_manually;
 pub(crate) use template::expand_templates;
 
-use crate::node::Node;
+use self::assignments::NetworkState;
+use crate::node::{Assigned, Node};
 
 /// Looks up a local task by container name or full ID.
 ///
@@ -48,17 +49,13 @@ use crate::node::Node;
 /// Returns an error if no task matches or the name is ambiguous.
 pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
     let assigned = node.statuses.assignments();
-    let short = assigned.changes.iter().filter_map(|change| match &change.change {
-        Some(Change::Frontend(service)) => Some((&*service.service_id, &*service.short_name)),
-        _ => None,
-    });
-    let short: BTreeMap<&str, &str> = short.collect();
-    let named = tasks_in(&assigned).map(|task| {
+    let named = assigned.tasks().map(|task| {
+        let service = assigned.frontends.get(&task.service_id);
         let spec = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let named = TaskNames {
             id: task.id.clone(),
             service: &task.service_name,
-            short: short.get(&*task.service_id).copied().unwrap_or(&task.service_name),
+            short: service.map_or(&task.service_name, |service| &service.short_name).as_str(),
             container: spec.map_or("", |spec| &spec.name),
             slot: task.slot,
             desired: task.desired_state(),
@@ -75,27 +72,21 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
 pub(crate) fn find_by_id(node: &Node, text: &str) -> Option<Task> {
     const MIN_PREFIX_LEN: usize = 6;
     let text = shoal_proto::native_id(text);
-    let mut matching = all(node).into_iter().filter(|task| task.id.starts_with(text));
-    matching.next().filter(|_| text.len() >= MIN_PREFIX_LEN && matching.next().is_none())
+    let assigned = node.statuses.assignments();
+    let mut matching = assigned.tasks().filter(|task| task.id.starts_with(text));
+    matching.next().filter(|_| text.len() >= MIN_PREFIX_LEN && matching.next().is_none()).cloned()
 }
 
 /// Returns all tasks assigned to this node.
 pub(crate) fn all(node: &Node) -> Vec<Task> {
-    tasks_in(&node.statuses.assignments()).cloned().collect()
-}
-
-/// Iterates over the tasks in `assignments` without copying them.
-pub(crate) fn tasks_in(assignments: &Assignments) -> impl Iterator<Item = &Task> {
-    assignments.changes.iter().filter_map(|change| match &change.change {
-        Some(Change::Task(task)) => Some(task),
-        _ => None,
-    })
+    node.statuses.assignments().tasks().cloned().collect()
 }
 
 /// The node's assignments and task workers.
 pub struct Tasks {
     node: Node,
     assigned: Assigned,
+    network: NetworkState,
     workers: BTreeMap<String, Worker>,
     shutdown: Option<host_shutdown::Progress>,
 }
@@ -115,14 +106,21 @@ impl Worker {
 impl Tasks {
     /// Creates an empty set of tasks. See [`Self::resume`].
     pub fn new(node: Node) -> Self {
-        Self { node, assigned: Assigned::default(), workers: BTreeMap::new(), shutdown: None }
+        let network = NetworkState::new(node.id.to_string());
+        Self {
+            node,
+            assigned: Assigned::default(),
+            network,
+            workers: BTreeMap::new(),
+            shutdown: None,
+        }
     }
 
     /// Resumes the assignments saved by the previous run.
     pub async fn resume(&mut self) {
-        let saved = self.node.statuses.assignments();
-        if !saved.changes.is_empty() {
-            self.apply(vec![Assignments::clone(&saved)]).await;
+        self.assigned = Assigned::clone(&self.node.statuses.assignments());
+        if self.assigned != Assigned::default() {
+            self.apply(Vec::new()).await;
         }
     }
 
@@ -133,7 +131,7 @@ impl Tasks {
     }
 
     async fn reconcile(&mut self, assignments: Vec<Assignments>) {
-        let (epoch, was_encrypted) = (self.assigned.epoch(), self.assigned.is_encrypted());
+        let (epoch, was_encrypted) = (self.assigned.epoch, self.assigned.is_encrypted());
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
@@ -142,7 +140,7 @@ impl Tasks {
         // Neither must it open the cloud metadata service.
         let is_stricter = (self.assigned.is_encrypted() && !was_encrypted)
             || (self.assigned.blocks_cloud_metadata() && !blocked_metadata);
-        if is_stricter && self.assigned.epoch() == epoch {
+        if is_stricter && self.assigned.epoch == epoch {
             self.save();
             if let Err(error) = self.node.statuses.sync_assignments() {
                 tracing::warn!(%error, "cannot sync the task assignments to disk");
@@ -150,18 +148,17 @@ impl Tasks {
         }
 
         let allocated = |task: &str| self.node.ports.get(task);
-        let own = self.node.id.to_string();
         self.node.peer_addresses.retain(self.assigned.peer_addresses());
         let find = |host: &str| self.node.peer_addresses.address(host);
-        let desired = self.assigned.network(&own, self.node.address(), allocated, find);
+        let desired = self.network.update(&self.assigned, self.node.address(), allocated, find);
         self.node.ingress_drain.update(self.assigned.routed_tasks(), &desired);
         routed_ports::assign(&self.node, self.assigned.routed_tasks());
         // The ingress proxy stops before its firewall rules are removed, and starts after they are
         // added.
-        if !self.assigned.has_routes() {
-            self.node.ingress.apply(ProxyUpdate::default()).await;
+        if desired.http_backends.is_none() {
+            self.node.ingress.apply(IngressConfig::default()).await;
         }
-        let is_isolated = crate::container::isolation::is_requested(self.assigned.peers());
+        let is_isolated = crate::container::isolation::is_requested(&self.assigned.peers);
         let network_error = match self.node.fabric.set_cluster(desired, is_isolated).await {
             Ok(report) => {
                 for error in report.ports {
@@ -180,23 +177,19 @@ impl Tasks {
             tracing::error!(error = network_error, "cannot apply the cluster's networks");
         }
         self.node.network_error.send_replace(network_error);
-        if *self.node.peers.borrow() != *self.assigned.peers() {
-            self.node.peers.send_replace(self.assigned.peers().clone());
+        if *self.node.peers.borrow() != *self.assigned.peers {
+            self.node.peers.send_replace(BTreeMap::clone(&self.assigned.peers));
         }
-        if let Some(config) = self.assigned.ingress_config(self.node.fabric.network(), find) {
+        if let Some(config) = self.network.ingress_config(self.node.fabric.network(), find) {
             self.node.ingress.apply(config).await;
         }
-        self.node.cluster.send_if_modified(|known| {
-            let now = self.assigned.view(&own);
-            let differs = *known != now;
-            *known = now;
-            differs
-        });
-        let removed =
-            self.workers.iter().filter(|(id, _)| !self.assigned.tasks().contains_key(*id));
+        if *self.node.cluster.borrow() != *self.network.view() {
+            self.node.cluster.send_replace(self.network.view().clone());
+        }
+        let removed = self.workers.iter().filter(|(id, _)| self.assigned.task(id).is_none());
         let removed: Vec<Task> = removed.map(|(_, worker)| worker.with_desired_state()).collect();
-        if self.assigned.epoch() != epoch {
-            orphaned::keep_volumes(&self.node, &removed, self.assigned.tasks()).await;
+        if self.assigned.epoch != epoch {
+            orphaned::keep_volumes(&self.node, &removed, &self.assigned).await;
         }
         for task in removed {
             self.remove(&task.id);
@@ -204,26 +197,25 @@ impl Tasks {
         // Save before starting workers, so that they do not allocate a port that a service has just
         // published.
         self.save();
-        volume_claims::apply_records(&self.node, self.assigned.volumes().clone()).await;
+        volume_claims::apply_records(&self.node, BTreeMap::clone(&self.assigned.volumes)).await;
         // Steps rely on the records to keep containers off their volumes, so they come second.
         let steps = self.assigned.volume_steps().filter(|_| self.shutdown.is_none());
         if *self.node.volume_steps.borrow() != steps {
             self.node.volume_steps.send_replace(steps);
         }
-        for (id, task) in self.assigned.tasks() {
-            match self.workers.get(id) {
+        for task in self.assigned.tasks() {
+            let desired = storage_reuse::desired(task);
+            match self.workers.get(&task.id) {
                 // A host shutdown must not start a task or cancel its stop.
-                Some(worker) if self.shutdown.is_some() => {
-                    if storage_reuse::desired(task) > TaskState::Running {
-                        worker.desired.send_replace(storage_reuse::desired(task));
-                    }
-                }
+                Some(_) if self.shutdown.is_some() && desired <= TaskState::Running => {}
                 Some(worker) => {
-                    worker.desired.send_replace(storage_reuse::desired(task));
+                    worker
+                        .desired
+                        .send_if_modified(|old| std::mem::replace(old, desired) != desired);
                 }
                 None => {
                     let worker = start(self.node.clone(), task.clone(), &self.assigned);
-                    self.workers.insert(id.clone(), worker);
+                    self.workers.insert(task.id.clone(), worker);
                 }
             }
         }
@@ -231,7 +223,7 @@ impl Tasks {
     }
 
     fn save(&self) {
-        if let Err(error) = self.node.statuses.save_assignments(self.assigned.to_message()) {
+        if let Err(error) = self.node.statuses.save_assignments(self.assigned.clone()) {
             tracing::warn!(
                 %error,
                 fix = "check the disk of the data directory",
@@ -260,7 +252,7 @@ impl Tasks {
     async fn release_layers(&self) {
         for id in self.node.images.snapshots().await.unwrap_or_default() {
             let is_over = self.workers.get(&id).is_some_and(|worker| worker.handle.is_finished());
-            if let Some(task) = self.assigned.tasks().get(&id).filter(|_| is_over) {
+            if let Some(task) = self.assigned.task(&id).filter(|_| is_over) {
                 storage_reuse::release_layer(&self.node, task, storage_reuse::desired(task)).await;
             }
         }
@@ -307,7 +299,7 @@ impl Tasks {
 
     /// Returns the IDs of all tasks in the saved assignments.
     pub fn saved_ids(&self) -> BTreeSet<String> {
-        all(&self.node).into_iter().map(|task| task.id).collect()
+        self.node.statuses.assignments().tasks().map(|task| task.id.clone()).collect()
     }
 }
 
@@ -316,7 +308,8 @@ fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
     task.ports.retain(|port| !port.is_fixed_host_port());
     task.ports.extend(fixed);
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
-    let networks = assigned.networks().clone();
+    let networks = task.networks.iter().filter_map(|one| assigned.networks.get(&one.network_id));
+    let networks = networks.map(|one| (one.id.clone(), Network::clone(one))).collect();
     let run = worker::run(node, task.clone(), networks, wanted);
     let handle = shoal_spawn::task(run.instrument(span(&task)));
     Worker { task, desired, handle }

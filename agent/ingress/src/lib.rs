@@ -4,12 +4,14 @@
 //! The agent opens the listening sockets and the access log, and sends changes to the
 //! configuration. The process has no store and makes no decisions.
 
+mod config;
 mod control;
 mod monitor;
 mod process;
 pub mod proxy;
 mod supervisor;
 
+pub use config::{IngressConfig, RoutedService};
 pub use process::run_if_proxy;
 pub use shoal_proxy_process::kill_all;
 pub use supervisor::{Ingress, IngressOptions};

@@ -7,17 +7,23 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use shoal_proto::v1::{FailingRoute, ProxyUpdate};
+use shoal_proto::v1::FailingRoute;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use self::health::RouteHealth;
+use crate::config::{IngressConfig, changed_values};
 use crate::proxy::{Outcomes, RouteStats};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The targets of the routes that have healthy tasks, by host and path.
-pub(crate) type Targets = BTreeMap<(String, String), Target>;
+/// The targets of the routes that have healthy tasks.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Targets {
+    config: IngressConfig,
+    /// Targets by host and path.
+    routes: BTreeMap<(String, String), Target>,
+}
 
 /// Where a route sends its requests.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,18 +42,24 @@ impl Target {
     }
 }
 
-pub(crate) fn targets(config: &ProxyUpdate) -> Targets {
-    let mut targets = Targets::new();
-    for (service, routes) in &config.routes {
-        let addresses = config.endpoints.get(service).into_iter().flat_map(|all| &all.addresses);
-        let addresses: Vec<IpAddr> = addresses.flat_map(|text| text.parse()).collect();
-        for route in routes.routes.iter().filter(|_| !addresses.is_empty()) {
-            let Some(port) = route.target_port() else { continue };
-            let target = Target { port, http2: route.http2, addresses: addresses.clone() };
-            targets.insert((route.host.clone(), route.path.clone()), target);
+impl Targets {
+    /// Catches up with `config`, and returns whether any service has changed.
+    pub(crate) fn update(&mut self, config: &IngressConfig) -> bool {
+        let old = std::mem::replace(&mut self.config, config.clone());
+        let [before, after] = changed_values(&old.services, &config.services);
+        for route in before.iter().flat_map(|service| &service.routes.routes) {
+            self.routes.remove(&(route.host.clone(), route.path.clone()));
         }
+        for service in after.iter().filter(|service| !service.addresses.is_empty()) {
+            for route in &service.routes.routes {
+                let Some(port) = route.target_port() else { continue };
+                let addresses = service.addresses.iter().copied().map(IpAddr::V4).collect();
+                let target = Target { port, http2: route.http2, addresses };
+                self.routes.insert((route.host.clone(), route.path.clone()), target);
+            }
+        }
+        !before.is_empty() || !after.is_empty()
     }
-    targets
 }
 
 struct MonitoredRoute {
@@ -82,7 +94,7 @@ pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
     let mut routes: BTreeMap<(String, String), MonitoredRoute> = BTreeMap::new();
     let (mut reported, mut next_poll) = (Vec::new(), Instant::now());
     loop {
-        let has_targets = !targets.borrow().is_empty();
+        let has_targets = !targets.borrow().routes.is_empty();
         let polled = tokio::select! {
             Ok(()) = targets.changed() => Vec::new(),
             () = sleep_until(next_poll), if has_targets => {
@@ -92,11 +104,11 @@ pub(crate) async fn run<F: Future<Output = Vec<RouteStats>>>(
             else => return,
         };
         routes.retain(|key, old| {
-            targets.borrow().get(key).is_some_and(|new| old.target.overlaps(new))
+            targets.borrow().routes.get(key).is_some_and(|new| old.target.overlaps(new))
         });
         for RouteStats { host, path, outcomes: totals, .. } in polled {
             let key = (host, path);
-            let Some(target) = targets.borrow().get(&key).cloned() else { continue };
+            let Some(target) = targets.borrow().routes.get(&key).cloned() else { continue };
             let route = routes.entry(key).or_insert_with(|| MonitoredRoute {
                 target: target.clone(),
                 totals,

@@ -9,12 +9,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use prost::Message;
-use shoal_proto::v1::{FailingRoute, ProxyUpdate};
+use shoal_proto::v1::FailingRoute;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::listeners::Listeners;
-use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE, difference};
+use crate::config::IngressConfig;
+use crate::control::{GET_STATS, PROFILE, SET_ACCESS_LOG, SET_HTTP, SET_HTTPS, UPDATE};
 use crate::monitor::{self, Targets};
 use crate::proxy::RouteStats;
 
@@ -46,7 +47,7 @@ pub struct Ingress {
 }
 
 enum Command {
-    Apply(ProxyUpdate, oneshot::Sender<()>),
+    Apply(Box<IngressConfig>, oneshot::Sender<()>),
     Stats(oneshot::Sender<Vec<RouteStats>>),
 }
 
@@ -76,12 +77,9 @@ impl Ingress {
 
     /// Replaces the whole configuration and waits until the proxy has applied it. Without routes,
     /// the proxy is stopped and its ports are closed.
-    pub async fn apply(&self, config: ProxyUpdate) {
-        let targets = monitor::targets(&config);
-        self.call(|done| Command::Apply(ProxyUpdate { full: true, ..config }, done)).await;
-        if *self.targets.borrow() != targets {
-            self.targets.send_replace(targets);
-        }
+    pub async fn apply(&self, config: IngressConfig) {
+        self.call(|done| Command::Apply(Box::new(config.clone()), done)).await;
+        self.targets.send_if_modified(|targets| targets.update(&config));
     }
 
     /// Calls `report` whenever the list of routes whose requests fail changes. Never returns.
@@ -106,7 +104,7 @@ struct Supervisor {
     process: shoal_proxy_process::Supervisor,
     listeners: Listeners,
     /// The desired configuration, once the managers have sent it.
-    config: Option<ProxyUpdate>,
+    config: Option<Box<IngressConfig>>,
     sent: SentState,
     error: String,
     next_check: Option<Instant>,
@@ -115,7 +113,7 @@ struct Supervisor {
 /// The state that the current process has received from this agent.
 #[derive(Default)]
 struct SentState {
-    has_config: bool,
+    config: Option<IngressConfig>,
     ports: Option<[Option<u16>; 2]>,
     has_access_log: bool,
 }
@@ -127,10 +125,9 @@ impl Supervisor {
                 command = commands.recv() => match command {
                     None => return,
                     Some(Command::Apply(config, done)) => {
-                        if self.config.as_ref() != Some(&config) {
-                            let change = self.config.as_ref().map(|old| difference(old, &config));
-                            self.config = Some(config);
-                            self.reconcile(change).await;
+                        // An equal snapshot is stored too, because the next one shares its entries.
+                        if self.config.replace(config) != self.config {
+                            self.reconcile().await;
                         }
                         let _ = done.send(());
                     }
@@ -141,7 +138,7 @@ impl Supervisor {
                 },
                 () = self.process.exited() => self.restart().await,
                 () = sleep_until(self.next_check.unwrap_or_else(Instant::now)), if self.next_check.is_some() => {
-                    self.reconcile(None).await;
+                    self.reconcile().await;
                 }
             }
         }
@@ -156,23 +153,23 @@ impl Supervisor {
         tracing::warn!("the ingress proxy has failed; restarting it");
         self.sent = SentState::default();
         self.process.discard().await;
-        self.reconcile(None).await;
+        self.reconcile().await;
     }
 
-    /// Brings the proxy up to date. `change` is the difference from the previous configuration.
-    async fn reconcile(&mut self, change: Option<ProxyUpdate>) {
+    /// Brings the proxy up to date.
+    async fn reconcile(&mut self) {
         let Some(config) = self.config.take() else { return };
         let mut errors = Vec::new();
-        if config.routes.is_empty() {
+        if !config.has_routes() {
             self.process.kill_all().await;
             (self.listeners, self.sent) = Default::default();
-        } else if let Err(error) = self.send(&config, change, &mut errors).await {
+        } else if let Err(error) = self.send(&config, &mut errors).await {
             errors.push(format!("cannot start or configure the proxy: {error}"));
             self.sent = SentState::default();
             self.process.discard().await;
         }
         (self.options.report_ports)(self.listeners.ports());
-        let needs_check = !errors.is_empty() || access_log::is_enabled(&config);
+        let needs_check = !errors.is_empty() || config.has_access_log();
         self.next_check = needs_check.then(|| Instant::now() + CHECK_INTERVAL);
         self.config = Some(config);
         let error = errors.join("; ");
@@ -186,14 +183,9 @@ impl Supervisor {
     }
 
     /// Sends what the process lacks. Problems that leave it usable are added to `errors`.
-    async fn send(
-        &mut self,
-        config: &ProxyUpdate,
-        change: Option<ProxyUpdate>,
-        errors: &mut Vec<String>,
-    ) -> io::Result<()> {
+    async fn send(&mut self, config: &IngressConfig, errors: &mut Vec<String>) -> io::Result<()> {
         let connection = self.process.start()?;
-        if access_log::is_enabled(config) {
+        if config.has_access_log() {
             let path = &self.options.access_log;
             match access_log::reopen(path, self.sent.has_access_log) {
                 Ok(None) => {}
@@ -205,16 +197,17 @@ impl Supervisor {
                 Err(error) => errors.push(format!("cannot open {}: {error}", path.display())),
             }
         }
-        if let Some(update) = if self.sent.has_config { change.as_ref() } else { Some(config) } {
+        let old = self.sent.config.replace(config.clone());
+        if old.as_ref() != Some(config) {
+            let update = old.map_or_else(|| config.full_update(), |old| config.update_since(&old));
             let rejected = connection.request(UPDATE, &update.encode_to_vec()).await?;
-            self.sent.has_config = true;
             if !rejected.is_empty() {
                 let error = String::from_utf8_lossy(&rejected);
                 tracing::error!(?error, "the ingress proxy rejected a part of its configuration");
             }
         }
         // Listeners come last, so that a new process accepts no request before it has its routes.
-        let ports = config.settings.clone().unwrap_or_default().ports();
+        let ports = config.settings.ports();
         errors.extend(self.listeners.bind(ports, self.options.port_owner));
         let bound = ports.map(|port| self.listeners.get(port).map(|_| port));
         if self.sent.ports.replace(bound) != Some(bound) {

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use shoal_engine::Node;
 use shoal_proto::api::time::system_time;
-use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{LogEntry, LogSubscription, PublishLogsRequest};
 use shoal_runtime::LogQuery;
@@ -150,12 +149,7 @@ fn sources(node: &Node, subscription: &LogSubscription) -> Vec<Source> {
     let of_task = |id: &String| match node.task_logs.get(id) {
         Some(log) => Some(source(id, log.service_name, log.slot)),
         // The task has not created its log yet.
-        None => assigned.changes.iter().find_map(|change| match &change.change {
-            Some(Change::Task(task)) if task.id == *id => {
-                Some(source(id, task.service_name.clone(), task.slot))
-            }
-            _ => None,
-        }),
+        None => assigned.task(id).map(|task| source(id, task.service_name.clone(), task.slot)),
     };
     let mut sources: Vec<_> = subscription.task_ids.iter().filter_map(of_task).collect();
     let excluded: BTreeSet<_> = subscription.excluded_task_ids.iter().collect();

@@ -170,7 +170,7 @@ impl NodeNetwork {
             desired.networks.push(self.network.clone());
             desired.containers.extend(local.containers.iter().cloned());
         }
-        desired.services.extend(local.services.iter().cloned());
+        local.services.iter().for_each(|service| desired.insert_service(service.clone()));
         if parts.is_isolated {
             // Containers still get their default routes, so published ports keep working.
             desired.networks.iter_mut().for_each(|network| network.internal = true);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,11 +16,10 @@ use shoal_network::{
     Engine, NetworkError, OVERLAY_PORT, PortHolder, PortMode, PortSpan, Protocol, PublishedPort,
 };
 use shoal_proto::net::WIREGUARD_PORT;
-use shoal_proto::v1::assignment_change::Change;
-use shoal_proto::v1::{Assignments, PortProtocol, PortSpec, PublishMode};
+use shoal_proto::v1::{PortProtocol, PortSpec, PublishMode};
 use tokio::time::{Instant, sleep};
 
-use super::{Node, StatusStore};
+use super::{Assigned, Node, StatusStore};
 
 /// How long to wait for the node to learn that a conflicting service was removed.
 const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -163,12 +163,11 @@ impl Ports {
         }
         let _guard = self.allocating.lock().await;
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
-        let of_containers =
-            UsedPorts::by_others(&self.allocations.lock(), &Assignments::default(), owner);
+        let of_containers = UsedPorts::by_others(&self.allocations.lock(), Arc::default(), owner);
         let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
         let mut taken = loop {
             let taken =
-                UsedPorts::by_others(&self.allocations.lock(), &node.statuses.assignments(), owner);
+                UsedPorts::by_others(&self.allocations.lock(), node.statuses.assignments(), owner);
             let checked = numbered().try_for_each(|one| {
                 let was_its_own = before.iter().any(|own| own.overlaps(one));
                 if was_its_own { &of_containers } else { &taken }.check(one)
@@ -244,34 +243,35 @@ fn range(wanted: &PortSpec) -> RangeInclusive<u32> {
 }
 
 /// Host ports published by containers and services. Excludes those of host processes.
-struct UsedPorts(Vec<(Publisher, PortSpec)>);
+struct UsedPorts {
+    /// Ports with the IDs of their containers.
+    containers: Vec<(String, PortSpec)>,
+    assigned: Arc<Assigned>,
+}
 
 impl UsedPorts {
-    fn by_others(allocations: &Allocations, assigned: &Assignments, owner: &str) -> Self {
-        let mut taken = Self(Vec::new());
+    fn by_others(allocations: &Allocations, assigned: Arc<Assigned>, owner: &str) -> Self {
+        let mut taken = Self { containers: Vec::new(), assigned };
         for (id, ports) in allocations.iter().filter(|(id, _)| *id != owner) {
             ports.iter().for_each(|one| taken.add(id, one));
-        }
-        for change in &assigned.changes {
-            if let Some(Change::Frontend(service)) = &change.change {
-                let numbered = service.ports.iter().filter(|port| port.published_port != 0);
-                let publisher = Publisher::Service(service.name.clone());
-                taken.0.extend(numbered.map(|port| (publisher.clone(), port.clone())));
-            }
         }
         taken
     }
 
     fn add(&mut self, owner: &str, port: &PortSpec) {
-        self.0.push((Publisher::Container(owner.to_owned()), port.clone()));
+        self.containers.push((owner.to_owned(), port.clone()));
     }
 
-    fn conflict(&self, wanted: &PortSpec) -> Option<&(Publisher, PortSpec)> {
-        self.0.iter().find(|(_, port)| port.overlaps(wanted))
+    fn conflict(&self, wanted: &PortSpec) -> Option<(Publisher, &PortSpec)> {
+        if let Some((id, port)) = self.containers.iter().find(|(_, port)| port.overlaps(wanted)) {
+            return Some((Publisher::Container(id.clone()), port));
+        }
+        let (service, port) = self.assigned.publisher(wanted)?;
+        Some((Publisher::Service(service.name.clone()), port))
     }
 
     fn check(&self, wanted: &PortSpec) -> Result<(), PortError> {
-        let Some((publisher, used)) = self.conflict(wanted).cloned() else { return Ok(()) };
+        let Some((publisher, used)) = self.conflict(wanted) else { return Ok(()) };
         let (port, protocol) = (wanted.published_port.max(used.published_port), wanted.protocol());
         Err(PortError::Published { port, protocol, publisher })
     }
@@ -314,7 +314,8 @@ pub(crate) fn port(port: &PortSpec) -> Option<PublishedPort> {
 
 #[cfg(test)]
 mod tests {
-    use shoal_proto::v1::{AssignmentChange, ServiceFrontend, TaskState, TaskStatus};
+    use shoal_proto::v1::assignment_change::Change;
+    use shoal_proto::v1::{ServiceFrontend, TaskState, TaskStatus};
 
     use super::*;
 
@@ -322,10 +323,11 @@ mod tests {
         PortSpec { target_port: 80, published_port: published, ..PortSpec::default() }
     }
 
-    fn assigned(service: &str, ports: Vec<PortSpec>) -> Assignments {
+    fn assigned(service: &str, ports: Vec<PortSpec>) -> Arc<Assigned> {
         let service = ServiceFrontend { name: service.to_owned(), ports, ..Default::default() };
-        let change = AssignmentChange { change: Some(Change::Frontend(service)) };
-        Assignments { changes: vec![change], ..Assignments::default() }
+        let mut assigned = Assigned::default();
+        assigned.apply(Change::Frontend(service));
+        Arc::new(assigned)
     }
 
     fn first(taken: &UsedPorts, wanted: &PortSpec) -> Option<u32> {
@@ -339,7 +341,7 @@ mod tests {
             ("other".to_owned(), vec![port(32_769)]),
         ]);
         let services = assigned("web", vec![port(32_770), port(0)]);
-        let mut taken = UsedPorts::by_others(&allocations, &services, "own");
+        let mut taken = UsedPorts::by_others(&allocations, services, "own");
         assert_eq!(first(&taken, &port(0)), Some(32_768), "the owner's previous port is reusable");
         taken.add("own", &port(32_768));
         assert_eq!(
@@ -359,7 +361,7 @@ mod tests {
     fn picks_first_free_port_in_range() {
         let allocations = Allocations::from([("other".to_owned(), vec![port(8000)])]);
         let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
-        let taken = UsedPorts::by_others(&allocations, &Assignments::default(), "own");
+        let taken = UsedPorts::by_others(&allocations, Arc::default(), "own");
         let free =
             |to| -> Vec<u32> { taken.free(&wanted(to)).map(|one| one.published_port).collect() };
         assert_eq!((free(8002), free(8000)), (vec![8001, 8002], vec![]));

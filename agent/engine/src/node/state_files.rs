@@ -72,6 +72,20 @@ impl StateFiles {
         Ok(())
     }
 
+    /// Appends to a saved file, without fsync.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the disk is or was recently full. A part of `bytes` may have been written,
+    /// so the caller must then replace the file with [`Self::save`].
+    pub(crate) fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let _writing = self.lock();
+        if self.fallback.join(name).try_exists()? {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        fs::File::options().append(true).open(self.dir.join(name))?.write_all(bytes)
+    }
+
     /// Returns whether all saved files are on disk and would survive a reboot.
     pub(crate) fn is_on_disk(&self) -> bool {
         !*self.lock()

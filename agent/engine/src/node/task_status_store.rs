@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
-use shoal_proto::v1::{Assignments, TaskState, TaskStatus};
+use shoal_proto::v1::{TaskState, TaskStatus};
 use tokio::sync::Notify;
 
 use super::StateFiles;
+use super::assignments::{Assigned, AssignmentFiles};
 use super::state_files::SAVE_RETRY_INTERVAL;
 
-const ASSIGNMENTS: &str = "assignments";
 /// A file that exists from a clean stop of the agent until its next start.
 const CLEAN_STOP: &str = "clean-stop";
 
@@ -26,7 +26,7 @@ pub struct StatusStore {
     has_lost_assignments: bool,
     /// Whether the previous agent stopped cleanly and left its tasks running.
     pub(crate) follows_clean_stop: bool,
-    assignments: Mutex<Arc<Assignments>>,
+    assignments: Mutex<Arc<Assigned>>,
     statuses: Mutex<BTreeMap<String, TaskStatus>>,
     /// Pending writes. The lock is held while writing.
     unsaved: Mutex<Unsaved>,
@@ -38,6 +38,7 @@ pub struct StatusStore {
 #[derive(Default)]
 struct Unsaved {
     assignments: bool,
+    files: AssignmentFiles,
     tasks: BTreeSet<String>,
 }
 
@@ -48,15 +49,15 @@ impl StatusStore {
     ///
     /// Returns an error if the task directory cannot be read.
     pub(crate) fn open(own: StateFiles, tasks: StateFiles) -> io::Result<Self> {
-        let assignments = own.read(ASSIGNMENTS).map(|bytes| read::<Assignments>(&bytes));
+        let assignments = AssignmentFiles::load(&own);
         let status = |task: String| {
             let status = read(&tasks.read(&task)?).unwrap_or_else(|| placeholder_status(&task));
             Some((task, status))
         };
         Ok(Self {
             follows_clean_stop: own.read(CLEAN_STOP).is_some() && own.remove(CLEAN_STOP).is_ok(),
-            has_lost_assignments: matches!(assignments, Some(None)),
-            assignments: Mutex::new(Arc::new(assignments.flatten().unwrap_or_default())),
+            has_lost_assignments: assignments.is_none(),
+            assignments: Mutex::new(Arc::new(assignments.unwrap_or_default())),
             statuses: Mutex::new(tasks.names()?.into_iter().filter_map(status).collect()),
             unsaved: Mutex::default(),
             failed: Notify::new(),
@@ -67,7 +68,7 @@ impl StatusStore {
 
     /// Returns the assignments from the last [`Self::save_assignments`]. Unreadable assignments
     /// count as empty, since the manager resends them.
-    pub fn assignments(&self) -> Arc<Assignments> {
+    pub fn assignments(&self) -> Arc<Assigned> {
         self.assignments.lock().clone()
     }
 
@@ -87,7 +88,7 @@ impl StatusStore {
     /// # Errors
     ///
     /// Returns an error if saving fails. The in-memory state is still updated.
-    pub(crate) fn save_assignments(&self, assignments: Assignments) -> io::Result<()> {
+    pub(crate) fn save_assignments(&self, assignments: Assigned) -> io::Result<()> {
         *self.assignments.lock() = Arc::new(assignments);
         self.unsaved.lock().assignments = true;
         self.save()
@@ -95,7 +96,7 @@ impl StatusStore {
 
     /// Makes the saved assignments survive a power failure.
     pub(crate) fn sync_assignments(&self) -> io::Result<()> {
-        self.own.sync(ASSIGNMENTS)
+        AssignmentFiles::sync(&self.own)
     }
 
     pub(crate) fn status(&self, task: &str) -> Option<TaskStatus> {
@@ -147,7 +148,7 @@ impl StatusStore {
     ///
     /// Returns an error if the disk is full or the sync fails.
     pub(crate) fn sync(&self, task: &str) -> io::Result<()> {
-        self.own.sync(ASSIGNMENTS)?;
+        AssignmentFiles::sync(&self.own)?;
         self.tasks.sync(task)
     }
 
@@ -156,8 +157,7 @@ impl StatusStore {
         let (mut unsaved, mut saved) = (self.unsaved.lock(), Ok(()));
         let mut fails = |one: io::Result<()>| one.map_err(|error| saved = Err(error)).is_err();
         if unsaved.assignments {
-            let bytes = self.assignments.lock().encode_to_vec();
-            unsaved.assignments = fails(self.own.save(ASSIGNMENTS, &bytes));
+            unsaved.assignments = fails(unsaved.files.save(&self.own, &self.assignments()));
         }
         unsaved.tasks.retain(|task| {
             let status = self.status(task);

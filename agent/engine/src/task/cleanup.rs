@@ -11,7 +11,6 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use shoal_files::remove_tree;
 use shoal_proto::v1::TaskStatus;
-use shoal_proto::v1::assignment_change::Change;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
 
@@ -178,10 +177,8 @@ pub fn collect_garbage<'a>(
             purge_files(node, &id, false).await;
         }
         // Logs from Shoal 0.1 have no record, and a power failure can destroy a record.
-        for change in &node.statuses.assignments().changes {
-            if let Some(Change::Task(task)) = &change.change
-                && node.log_dir(&task.id).exists()
-            {
+        for task in node.statuses.assignments().tasks() {
+            if node.log_dir(&task.id).exists() {
                 node.task_logs.register(task, &node.log_driver, SystemTime::UNIX_EPOCH);
             }
         }

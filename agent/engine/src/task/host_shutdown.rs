@@ -44,7 +44,7 @@ impl Tasks {
             now.saturating_duration_since(since)
                 > limit.saturating_add(DRAIN_TIMEOUT + KILL_TIMEOUT)
         };
-        let remaining = self.assigned.tasks().values().filter(|task| {
+        let remaining = self.assigned.tasks().filter(|task| {
             self.workers.get(&task.id).is_some_and(|worker| !worker.handle.is_finished())
                 && progress.deadlines.get(&task.id).is_none_or(|at| !is_stuck(task, *at))
         });

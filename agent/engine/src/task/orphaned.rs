@@ -3,20 +3,19 @@
 //! their data, so their anonymous volumes are kept.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use shoal_proto::v1::{Task, TaskState};
 
 use super::storage_reuse::{created_version, desired, is_same_slot};
-use crate::node::Node;
+use crate::node::{Assigned, Node};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Hands orphaned tasks' anonymous volumes to the new tasks in their slots, and keeps the rest on
 /// disk. `removed` holds the tasks with their last desired state.
-pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &BTreeMap<String, Task>) {
+pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &Assigned) {
     let mut orphans: Vec<&Task> =
         removed.iter().filter(|task| desired(task) < TaskState::Remove).collect();
     // Process the newest first, because a successor keeps the first volume that it inherits.
@@ -25,7 +24,7 @@ pub(super) async fn keep_volumes(node: &Node, removed: &[Task], assigned: &BTree
         let is_successor =
             |one: &&Task| is_same_slot(one, task) && desired(one) <= TaskState::Running;
         let successors: Vec<String> =
-            assigned.values().filter(is_successor).map(|one| one.id.clone()).collect();
+            assigned.tasks().filter(is_successor).map(|one| one.id.clone()).collect();
         let (node, orphan) = (node.clone(), task.id.clone());
         let kept = shoal_spawn::blocking(move || node.volumes.preserve(&orphan, &successors)).await;
         if let Err(error) = kept.map_err(io::Error::from).flatten() {

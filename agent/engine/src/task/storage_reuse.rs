@@ -121,7 +121,9 @@ fn interim_task(node: &Node, task: &Task) -> Option<String> {
             && desired(one) < TaskState::Remove
             && node.statuses.status(&one.id).is_some_and(|status| status.lineage != NO_LINEAGE)
     };
-    super::all(node).into_iter().filter(is_later).max_by_key(created_version).map(|one| one.id)
+    let assigned = node.statuses.assignments();
+    let later = assigned.tasks().filter(|one| is_later(one));
+    later.max_by_key(|one| created_version(one)).map(|one| one.id.clone())
 }
 
 /// Returns whether this is a job retry whose slot and iteration already completed on this node.

@@ -53,8 +53,8 @@ pub(super) fn mount(node: &Node, task: &Task, container: &mut ContainerSpec) -> 
 /// Returns a `volumes_from` service that no longer has a container on this node. Without its
 /// volumes, the task would start with empty directories.
 pub(super) fn missing_service<'a>(node: &Node, task: &'a Task) -> Option<&'a str> {
+    let spec = task.spec.as_ref().filter(|spec| !spec.volumes_from.is_empty())?;
     let local = super::all(node);
-    let spec = task.spec.as_ref()?;
     let mut services = spec.volumes_from.iter().map(|from| from.service.as_str());
     services.find(|service| {
         let is_colocated = task.colocated_tasks.iter().any(|one| one.service == *service);

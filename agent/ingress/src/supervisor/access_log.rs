@@ -5,15 +5,8 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use shoal_proto::v1::ProxyUpdate;
-
 /// Size at which the log replaces the previous one.
 const MAX_BYTES: u64 = 50 << 20;
-
-pub(super) fn is_enabled(config: &ProxyUpdate) -> bool {
-    let is_global = config.settings.as_ref().is_some_and(|settings| settings.access_log);
-    config.routes.values().flat_map(|all| &all.routes).any(|route| is_global || route.access_log)
-}
 
 /// Returns the file to write to, unless the proxy can keep the file that it has.
 pub(super) fn reopen(path: &Path, is_open: bool) -> io::Result<Option<File>> {

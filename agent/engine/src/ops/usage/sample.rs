@@ -58,7 +58,7 @@ impl Sample {
     pub(super) fn read(standalone: &StandaloneContainers, volumes: Arc<Vec<VolumeSize>>) -> Self {
         let node = standalone.node();
         let assignments = node.statuses.assignments();
-        let tasks = task::tasks_in(&assignments).filter_map(|task| read_task(node, task));
+        let tasks = assignments.tasks().filter_map(|task| read_task(node, task));
         let others = standalone.all().into_iter();
         let others = others.filter_map(|container| read_standalone(node, &container.record()));
         Self {

@@ -1,4 +1,4 @@
-//! Derives the desired network state from a node's assignments.
+//! Converts assigned objects to the network crate's model.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,108 +11,24 @@ use shoal_proto::v1::{
     PortSpec, PublishMode, ServiceFrontend, Task,
 };
 
-use super::{Assigned, stable_address};
+use super::stable_address;
 use crate::container::{self, etc_files};
-use crate::node::port;
+use crate::node::{Assigned, port};
 
 impl Assigned {
-    /// Returns the desired network state. The callbacks supply node-allocated ports and peer
-    /// addresses.
-    pub(crate) fn network(
+    /// Returns whether the node `own` leaves ingress ports and the HTTP ingress to edge nodes.
+    pub(super) fn is_private(&self, own: &str) -> bool {
+        self.peers.get(own).is_some_and(|peer| peer.private)
+    }
+
+    /// Returns the overlay with the given routes. `nodes` holds the peers' addresses by node ID.
+    pub(super) fn overlay(
         &self,
-        own: &str,
-        address: Option<Ipv4Addr>,
-
-        node_ports: impl Fn(&str) -> Vec<PortSpec>,
-        find: impl Fn(&str) -> Option<Ipv4Addr>,
-    ) -> net::Desired {
-        let live = self.tasks.values().filter(|task| {
-            !task.status.as_ref().is_some_and(|status| status.state().is_terminal())
-        });
-        let superseded = stable_address::superseded(self.endpoints.values());
-        let live = live.filter(|task| !superseded.contains(task.id.as_str()));
-        let placed: Vec<&Endpoint> = self
-            .endpoints
-            .values()
-            .filter(|one| !superseded.contains(one.task_id.as_str()))
-            .collect();
-        let endpoints = by_service(&placed);
-        let services = self.frontends.values().map(|service| {
-            (service, endpoints.get(service.service_id.as_str()).map_or(&[][..], Vec::as_slice))
-        });
-        let per_task = services.clone().flat_map(|(service, endpoints)| {
-            self.task_port_services(service, endpoints, own, &node_ports)
-        });
-        let mut nodes = self.node_addresses(own, find);
-        // Containers of another agent on this host are reached through local routes.
-        nodes.retain(|_, outer| Some(*outer) != address);
-        net::Desired {
-            networks: self.networks.values().filter_map(network).collect(),
-            // Put the real services last, because the last entry for an address determines its
-            // reverse DNS name.
-            services: per_task
-                .chain(services.map(|(service, endpoints)| self.service(service, endpoints, own)))
-                .collect(),
-            containers: live.map(container).collect(),
-            remote_containers: self.remote_containers(own),
-            allocated: self
-                .attachments()
-                .filter_map(|allocated| self::address(&allocated.address))
-                .collect(),
-            http_backends: self.http_backends(),
-            block_cloud_metadata: self.blocks_cloud_metadata(),
-            overlay: address.map(|address| self.overlay(&placed, own, address, &nodes)),
-            encryption: self.encryption(own, &nodes),
-        }
-    }
-
-    /// Iterates over the network attachments of all tasks and standalone containers.
-    fn attachments(&self) -> impl Iterator<Item = &NetworkAttachment> {
-        let tasks = self.endpoints.values().flat_map(|endpoint| &endpoint.networks);
-        tasks.chain(self.containers.values().flat_map(|one| &one.networks))
-    }
-
-    /// Returns the running standalone containers on other nodes.
-    fn remote_containers(&self, own: &str) -> Vec<net::Container> {
-        let others = self.containers.values().filter(|one| one.node_id != own && one.running);
-        let container = |one: &Container| net::Container {
-            id: one.id.clone(),
-            names: one.names.iter().filter(|name| !is_external_name(name)).cloned().collect(),
-            service: String::new(),
-            dns: Vec::new(),
-            links: BTreeMap::new(),
-            attachments: one
-                .networks
-                .iter()
-                .filter_map(attachment)
-                .map(without_external_aliases)
-                .collect(),
-        };
-        others.map(container).collect()
-    }
-
-    /// Returns the overlay peers and the routes to their containers.
-    fn overlay(
-        &self,
-        endpoints: &[&Endpoint],
+        routes: net::OrdMap<Ipv4Addr, Ipv4Addr>,
         own: &str,
         address: Ipv4Addr,
         nodes: &BTreeMap<String, Ipv4Addr>,
     ) -> net::Overlay {
-        let locations = endpoints.iter().map(|location| (&location.node_id, &location.networks));
-        let single = self.containers.values().map(|one| (&one.node_id, &one.networks));
-        let locations = locations.chain(single).filter(|(node, _)| *node != own);
-        let mut routes = BTreeMap::new();
-        for (allocated, node) in
-            locations.filter_map(|(node, allocated)| Some((allocated, *nodes.get(node)?)))
-        {
-            let known = allocated
-                .iter()
-                .filter(|allocated| self.networks.contains_key(&allocated.network_id));
-            routes.extend(
-                known.filter_map(|allocated| Some((self::address(&allocated.address)?, node))),
-            );
-        }
         let peers = self.peers.values().filter_map(|peer| {
             let port = peer.address.rsplit(':').next()?.parse().ok()?;
             Some((
@@ -155,36 +71,31 @@ impl Assigned {
         fit.rev().max_by_key(|id| priority(id)).cloned()
     }
 
-    /// Returns one pseudo-service per local task with host-mode ports, so that they forward only to
-    /// that task.
-    fn task_port_services(
+    /// Returns a pseudo-service for a local task with host-mode ports, so that they forward only to
+    /// that task. `allocated` are the ports that the node has chosen.
+    pub(super) fn task_port_service(
         &self,
-        service: &ServiceFrontend,
-        endpoints: &[&Endpoint],
+        task: &Task,
         own: &str,
-        node_ports: &impl Fn(&str) -> Vec<PortSpec>,
-    ) -> Vec<net::Service> {
-        let local = endpoints.iter().filter(|endpoint| endpoint.node_id == own);
-        let local = local.filter(|endpoint| exposure(service, endpoint) != net::Exposure::None);
-        let per_task = |endpoint: &&Endpoint| {
-            let task = self.tasks.get(&endpoint.task_id)?;
-            let ports = [self.fixed_host_ports(task), node_ports(&task.id)].concat();
-            if ports.is_empty() {
-                return None;
-            }
-            // Use a name that the container already has, so that no new DNS name appears.
-            let name = format!("{}.{}.{}", task.service_name, task.slot, task.id);
-            Some(net::Service {
-                id: task.id.clone(),
-                name: name.clone(),
-                short_name: name,
-                ports: ports.iter().filter_map(port).collect(),
-                port_holder: Some(port_holder(task)),
-                endpoints: vec![self.endpoint(service, endpoint, own)],
-                ..net::Service::default()
-            })
-        };
-        local.filter_map(per_task).collect()
+        allocated: Vec<PortSpec>,
+    ) -> Option<net::Service> {
+        let endpoint = self.endpoints.get(&task.id).filter(|endpoint| endpoint.node_id == own)?;
+        let service = self.frontends.get(&endpoint.service_id)?;
+        let ports = [self.fixed_host_ports(task), allocated].concat();
+        if ports.is_empty() || exposure(service, endpoint) == net::Exposure::None {
+            return None;
+        }
+        // Use a name that the container already has, so that no new DNS name appears.
+        let name = format!("{}.{}.{}", task.service_name, task.slot, task.id);
+        Some(net::Service {
+            id: task.id.clone(),
+            name: name.clone(),
+            short_name: name,
+            ports: ports.iter().filter_map(port).collect(),
+            port_holder: Some(port_holder(task)),
+            endpoints: vec![self.endpoint(service, endpoint, own)],
+            ..net::Service::default()
+        })
     }
 
     /// Returns a task's host-mode ports that have an explicit number. The service's record has
@@ -215,16 +126,19 @@ impl Assigned {
         }
     }
 
-    fn service(
+    /// Converts a service. `endpoints` must not include superseded tasks.
+    pub(super) fn service(
         &self,
         service: &ServiceFrontend,
         endpoints: &[&Endpoint],
         own: &str,
     ) -> net::Service {
+        let endpoints = &with_dns_names(endpoints);
         let known = |id: &String| self.networks.contains_key(id);
         let vips = service.vips.iter().filter(|vip| !vip.stable && known(&vip.network_id));
         let attached = service.networks.iter().filter(|attached| known(&attached.network_id));
         let ingress = service.ports.iter().filter(|port| port.mode() == PublishMode::Ingress);
+        let (edge_ports, ports) = ingress.filter_map(port).partition(|_| self.is_private(own));
         let select = |ready: bool| {
             let selected = endpoints.iter().filter(|endpoint| is_ready(endpoint) == ready);
             selected.map(|endpoint| self.endpoint(service, endpoint, own)).collect::<Vec<_>>()
@@ -239,7 +153,8 @@ impl Assigned {
             aliases: attached
                 .map(|attached| (attached.network_id.clone(), attached.aliases.clone()))
                 .collect(),
-            ports: ingress.filter_map(port).collect(),
+            ports,
+            edge_ports,
             port_holder: None,
             endpoints: select(true),
             unready: select(false),
@@ -255,19 +170,15 @@ pub(crate) fn port_holder(task: &Task) -> net::PortHolder {
     net::PortHolder::Service { id: task.service_id.clone(), name: task.service_name.clone() }
 }
 
-/// Returns each service's tasks that have DNS names, ordered by slot. A stopping task keeps its
-/// names until its replacement starts.
-fn by_service<'a>(endpoints: &[&'a Endpoint]) -> BTreeMap<&'a str, Vec<&'a Endpoint>> {
-    let mut services: BTreeMap<&str, Vec<&Endpoint>> = BTreeMap::new();
-    for endpoint in endpoints.iter().filter(|one| one.state() != EndpointState::Reserved) {
-        services.entry(&endpoint.service_id).or_default().push(endpoint);
-    }
+/// Returns a service's tasks that have DNS names, ordered by slot. A stopping task keeps its names
+/// until its replacement starts.
+fn with_dns_names<'a>(endpoints: &[&'a Endpoint]) -> Vec<&'a Endpoint> {
     let is_stopping = |endpoint: &Endpoint| endpoint.state() == EndpointState::Stopping;
-    for all in services.values_mut() {
-        all.sort_by_key(|endpoint| (endpoint.slot, is_stopping(endpoint)));
-        all.dedup_by(|next, kept| next.slot == kept.slot && is_stopping(next));
-    }
-    services
+    let mut named = endpoints.to_vec();
+    named.retain(|endpoint| endpoint.state() != EndpointState::Reserved);
+    named.sort_by_key(|endpoint| (endpoint.slot, is_stopping(endpoint)));
+    named.dedup_by(|next, kept| next.slot == kept.slot && is_stopping(next));
+    named
 }
 
 pub(super) fn is_ready(endpoint: &Endpoint) -> bool {
@@ -333,7 +244,21 @@ pub(crate) fn mtu(configured: Option<u32>, overlay_mtu: Option<u32>) -> Option<u
     configured.into_iter().chain(overlay_mtu).min()
 }
 
-fn container(task: &Task) -> net::Container {
+/// Converts a standalone container on another node.
+pub(super) fn remote_container(container: &Container) -> net::Container {
+    let attachments = container.networks.iter().filter_map(attachment);
+    net::Container {
+        id: container.id.clone(),
+        names: container.names.iter().filter(|name| !is_external_name(name)).cloned().collect(),
+        service: String::new(),
+        dns: Vec::new(),
+        links: BTreeMap::new(),
+        attachments: attachments.map(without_external_aliases).collect(),
+    }
+}
+
+/// Converts a local task.
+pub(super) fn task_container(task: &Task) -> net::Container {
     // Aliases belong to the service, not to its tasks.
     let attachments = task.networks.iter().filter_map(attachment);
     let attachments = attachments.map(|one| net::Attachment { aliases: Vec::new(), ..one });

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use shoal_network::{Encryption, PeerKey};
 use shoal_proto::v1::{EncryptionMode, Peer, PeerEncryption};
 
-use super::Assigned;
+use crate::node::Assigned;
 
 impl Assigned {
     /// Returns the cluster's setting, which every peer carries, or `None` if it is unknown.
@@ -70,6 +70,7 @@ fn claim_rank(peer: &Peer) -> Option<(bool, bool, i64, i32)> {
 #[cfg(test)]
 mod tests {
     use shoal_proto::Timestamp;
+    use shoal_proto::v1::assignment_change::Change;
 
     use super::*;
 
@@ -86,7 +87,7 @@ mod tests {
             let encryption = Some(PeerEncryption { address_since, ..PeerEncryption::default() });
             let (node_id, address) = (id.to_owned(), address.to_owned());
             let peer = Peer { node_id, address, heartbeat_expired, encryption, ..Peer::default() };
-            assigned.peers.insert(id.to_owned(), peer);
+            assigned.apply(Change::Peer(peer));
         }
         let nodes = assigned.node_addresses("own", |_| Some(Ipv4Addr::new(192, 0, 2, 1)));
         assert_eq!(nodes.into_keys().collect::<Vec<_>>(), ["owner"]);

@@ -1,12 +1,15 @@
 use std::net::IpAddr;
 
 use shoal_network as net;
+use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    ContainerSpec, EndpointState, NetworkAttachment, NetworkSpec, PortSpec, PublishMode, TaskSpec,
-    TaskState,
+    AssignmentChange, Assignments, Container, ContainerSpec, Endpoint, EndpointState, Network,
+    NetworkAttachment, NetworkSpec, PortSpec, PublishMode, ServiceFrontend, Task, TaskSpec,
+    TaskState, TaskStatus,
 };
 
 use super::*;
+use crate::node::Assigned;
 
 fn assignments(full: bool, changes: impl IntoIterator<Item = Change>) -> Assignments {
     let changed = |change| AssignmentChange { change: Some(change) };
@@ -14,46 +17,8 @@ fn assignments(full: bool, changes: impl IntoIterator<Item = Change>) -> Assignm
     Assignments { full, sequence: 1, changes, ..Assignments::default() }
 }
 
-fn payload(id: &str, data: &str) -> Change {
-    let data = data.as_bytes().to_vec();
-    Change::Payload(Payload { id: id.to_owned(), data, ..Payload::default() })
-}
-
-#[test]
-fn saved_assignments_omit_secret_data() {
-    let mut assigned = Assigned::default();
-    assigned.update(assignments(true, [payload("a", "hush"), payload("b", "quiet")]));
-    let handed = |assigned: &mut Assigned, is_kept: bool| {
-        let mut data = Vec::new();
-        assigned.drain_payloads(|payload| {
-            data.push(payload.data.clone());
-            is_kept
-        });
-        data
-    };
-    let data = [b"hush".to_vec(), b"quiet".to_vec()];
-    assert_eq!(handed(&mut assigned, false), data);
-    let is_without = |change: &AssignmentChange| match &change.change {
-        Some(Change::Payload(payload)) => payload.data.is_empty(),
-        _ => false,
-    };
-    let kept = assigned.to_message();
-    assert!(kept.changes.len() == 2 && kept.changes.iter().all(is_without), "{kept:?}");
-    assert_eq!(handed(&mut assigned, true), data, "failed payloads are retried");
-    assert!(handed(&mut assigned, true).is_empty(), "once");
-    let kept = assigned.to_message();
-    assert!(kept.changes.len() == 2 && kept.changes.iter().all(is_without), "{kept:?}");
-
-    // A restarted agent resumes from the saved message.
-    let mut restarted = Assigned::default();
-    restarted.update(kept);
-    assert_eq!(restarted.payloads(), BTreeSet::from(["a", "b"]));
-    restarted
-        .update(assignments(false, [Change::RemovePayload("a".to_owned()), payload("c", "new")]));
-    assert_eq!(restarted.payloads(), BTreeSet::from(["b", "c"]));
-    assert_eq!(handed(&mut restarted, true).len(), 1);
-    restarted.update(assignments(true, []));
-    assert!(restarted.payloads().is_empty());
+fn desired(assigned: &Assigned, ports: impl Fn(&str) -> Vec<PortSpec>) -> net::Desired {
+    NetworkState::new("own".to_owned()).update(assigned, None, ports, |_| None)
 }
 
 #[test]
@@ -87,7 +52,7 @@ fn passes_task_dns_servers_to_engine() {
     };
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, [Change::Task(task)]));
-    let desired = assigned.network("n", None, |_| Vec::new(), |_| None);
+    let desired = desired(&assigned, |_| Vec::new());
     assert_eq!(desired.containers[0].dns, [IpAddr::from([192, 0, 2, 53])]);
 }
 
@@ -110,9 +75,9 @@ fn drops_external_names_of_remote_containers() {
     };
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, [container("other")]));
-    let desired = assigned.network("own", None, |_| Vec::new(), |_| None);
-    assert_eq!(desired.remote_containers[0].names, ["db.1", "web"]);
-    assert_eq!(desired.remote_containers[0].attachments[0].aliases, ["cache"]);
+    let desired = desired(&assigned, |_| Vec::new());
+    assert_eq!(desired.remote_containers["of-other"].names, ["db.1", "web"]);
+    assert_eq!(desired.remote_containers["of-other"].attachments[0].aliases, ["cache"]);
 }
 
 fn host_port(published: u32) -> PortSpec {
@@ -159,7 +124,7 @@ fn omits_finished_tasks_from_network() {
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, web(Vec::new())));
     let here = |assigned: &Assigned| -> Vec<String> {
-        let desired = assigned.network("own", None, |_| Vec::new(), |_| None);
+        let desired = desired(assigned, |_| Vec::new());
         desired.containers.into_iter().map(|one| one.id).collect()
     };
     assert_eq!(here(&assigned), ["a", "b"]);
@@ -179,9 +144,8 @@ fn allocated_port_forwards_only_to_its_task() {
         "b" => vec![host_port(32_769)],
         _ => Vec::new(),
     };
-    let network = |assigned: &Assigned| assigned.network("own", None, allocated, |_| None);
     let forwards = |desired: &net::Desired| -> Vec<(u16, Vec<String>)> {
-        let all = desired.services.iter().flat_map(|service| {
+        let all = desired.services.values().flat_map(|service| {
             service.ports.iter().map(move |port| (port.published, &service.endpoints))
         });
         let open = all.filter(|(number, _)| *number != 0);
@@ -191,26 +155,25 @@ fn allocated_port_forwards_only_to_its_task() {
         open.map(|(number, endpoints)| (number, tasks(endpoints))).collect()
     };
     let of = |tasks: &[&str]| tasks.iter().map(|task| (*task).to_owned()).collect::<Vec<_>>();
-    let desired = network(&assigned);
+    let desired = desired(&assigned, allocated);
     let expected = [(9090, "a"), (32_768, "a"), (9090, "b"), (32_769, "b")]
         .map(|(port, task)| (port, of(&[task])));
     assert_eq!(forwards(&desired), expected);
-    assert_eq!(
-        desired.services.last().unwrap().name,
-        "web",
-        "the service must come last for reverse DNS"
-    );
 }
 
 #[test]
 fn outdated_task_keeps_its_own_host_ports() {
     let mut assigned = Assigned::default();
     assigned.update(assignments(true, web(vec![host_port(9090)])));
-    let task =
-        Task { ports: vec![host_port(7000)], spec_version: 1, ..assigned.tasks["a"].clone() };
+    let task = Task {
+        ports: vec![host_port(7000)],
+        spec_version: 1,
+        ..assigned.task("a").unwrap().clone()
+    };
     // Managers of release 0.1 send no version.
     for (spec_version, expected) in [(0, 9090), (1, 9090), (2, 7000)] {
-        assigned.frontends.get_mut("s").unwrap().spec_version = spec_version;
+        let service = ServiceFrontend::clone(&assigned.frontends["s"]);
+        assigned.apply(Change::Frontend(ServiceFrontend { spec_version, ..service }));
         assert_eq!(assigned.fixed_host_ports(&task), [host_port(expected)]);
     }
 }

@@ -1,0 +1,244 @@
+//! Keeps the desired network state up to date, one service or standalone container at a time.
+//!
+//! An update costs time for the changed services, the local tasks, the networks and the peers. Only
+//! a change in the peers' addresses or in this node's role recomputes every service. The result
+//! always equals that of a new [`NetworkState`].
+
+mod totals;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use shoal_ingress::IngressConfig;
+use shoal_network::{self as net, OrdMap, map_changes, set_entry};
+use shoal_proto::v1::{Endpoint, Network, NetworkAttachment, PortSpec};
+
+use self::totals::{Contribution, Route, Source, Totals};
+use super::desired_network::{address, configured_mtu, network, remote_container, task_container};
+use super::stable_address;
+use crate::node::{Assigned, ClusterView};
+
+/// The state that is derived from a node's assignments.
+#[derive(Default)]
+pub(crate) struct NetworkState {
+    /// This node's ID.
+    own: String,
+    /// The assignments of the last update.
+    assigned: Assigned,
+    /// Addresses of the other nodes by ID.
+    nodes: BTreeMap<String, Ipv4Addr>,
+    /// Endpoints by service ID and task ID.
+    endpoints: BTreeMap<String, BTreeMap<String, Arc<Endpoint>>>,
+    totals: Totals,
+    services: OrdMap<String, Arc<net::Service>>,
+    /// IDs of the local tasks that have an entry in `services`.
+    port_tasks: BTreeSet<String>,
+    remote_containers: OrdMap<String, Arc<net::Container>>,
+    ingress: IngressConfig,
+    view: ClusterView,
+}
+
+impl NetworkState {
+    /// Creates the state of the node `own` without assignments.
+    pub(crate) fn new(own: String) -> Self {
+        Self { own, ..Self::default() }
+    }
+
+    /// Catches up with `assigned` and returns the desired network state. The callbacks supply
+    /// node-allocated ports and peer addresses.
+    pub(crate) fn update(
+        &mut self,
+        assigned: &Assigned,
+        address: Option<Ipv4Addr>,
+        node_ports: impl Fn(&str) -> Vec<PortSpec>,
+        find: impl Fn(&str) -> Option<Ipv4Addr>,
+    ) -> net::Desired {
+        let mut nodes = assigned.node_addresses(&self.own, find);
+        // Containers of another agent on this host are reached through local routes.
+        nodes.retain(|_, outer| Some(*outer) != address);
+        for source in self.replace_inputs(assigned, nodes) {
+            let contribution = match &source {
+                Source::Service(id) => self.update_service(id),
+                Source::Container(id) => self.update_container(id),
+            };
+            self.totals.replace(source, contribution);
+        }
+        let containers = self.update_local_tasks(node_ports);
+        let Self { own, nodes, totals, .. } = &*self;
+        net::Desired {
+            networks: self.view.networks.values().cloned().collect(),
+            services: self.services.clone(),
+            containers,
+            remote_containers: self.remote_containers.clone(),
+            allocated: totals.allocated.snapshot(),
+            http_backends: self.ingress.has_routes().then(|| totals.http_backends.snapshot()),
+            block_cloud_metadata: assigned.blocks_cloud_metadata(),
+            overlay: address
+                .map(|address| assigned.overlay(totals.routes.clone(), own, address, nodes)),
+            encryption: assigned.encryption(own, nodes),
+        }
+    }
+
+    /// Returns the cluster state for this node's standalone containers.
+    pub(crate) fn view(&self) -> &ClusterView {
+        &self.view
+    }
+
+    /// Returns the proxy's configuration, or `None` if there are no routes or no manager has sent
+    /// the certificates since the agent started. `local` is the node-local network, and `find`
+    /// resolves an advertised address.
+    pub(crate) fn ingress_config(
+        &self,
+        local: &net::Network,
+        find: impl Fn(&str) -> Option<Ipv4Addr>,
+    ) -> Option<IngressConfig> {
+        let mut config = self.ingress.has_routes().then(|| self.ingress.clone())?;
+        config.settings = self.assigned.ingress.clone()?;
+        config.certificates = self.assigned.certificates.clone();
+        let networks = self.view.networks.values().chain([local]);
+        config.cluster_addresses = self.assigned.cluster_addresses(networks, find);
+        Some(config)
+    }
+
+    /// Stores the new inputs, and returns the services and containers that they affect.
+    fn replace_inputs(
+        &mut self,
+        new: &Assigned,
+        nodes: BTreeMap<String, Ipv4Addr>,
+    ) -> BTreeSet<Source> {
+        let old = mem::replace(&mut self.assigned, new.clone());
+        let mut affected = BTreeSet::new();
+        if nodes != self.nodes || old.is_private(&self.own) != new.is_private(&self.own) {
+            affected.extend(self.totals.sources().cloned());
+            self.nodes = nodes;
+        }
+        for (id, ..) in map_changes(&old.frontends, &new.frontends) {
+            affected.insert(Source::Service(id.clone()));
+        }
+        for (id, ..) in map_changes(&old.containers, &new.containers) {
+            affected.insert(Source::Container(id.clone()));
+        }
+        for (task, old, new) in map_changes(&old.endpoints, &new.endpoints) {
+            if let Some(old) = old {
+                self.endpoints.entry(old.service_id.clone()).or_default().remove(task);
+                affected.insert(Source::Service(old.service_id.clone()));
+            }
+            if let Some(new) = new {
+                let of_service = self.endpoints.entry(new.service_id.clone()).or_default();
+                of_service.insert(task.clone(), Arc::clone(new));
+                affected.insert(Source::Service(new.service_id.clone()));
+            }
+        }
+        for (id, _, new) in map_changes(&old.networks, &new.networks) {
+            affected.extend(self.totals.users_of(id).cloned());
+            set(&mut self.view.networks, id, new.and_then(|new| network(new)));
+            set(&mut self.view.mtus, id, new.and_then(|new| configured_mtu(new)));
+        }
+        if old.networks != new.networks {
+            self.view.network_objects =
+                new.networks.values().map(|one| Network::clone(one)).collect();
+        }
+        affected
+    }
+
+    /// Recomputes a service. Returns `None` once both its frontend and its endpoints are gone.
+    fn update_service(&mut self, id: &String) -> Option<Contribution> {
+        if self.endpoints.get(id).is_some_and(BTreeMap::is_empty) {
+            self.endpoints.remove(id);
+        }
+        let assigned = &self.assigned;
+        let frontend = assigned.frontends.get(id);
+        let all = self.endpoints.get(id).into_iter().flat_map(BTreeMap::values);
+        let all: Vec<&Endpoint> = all.map(Arc::as_ref).collect();
+        let superseded = stable_address::superseded(all.iter().copied());
+
+        let (mut part, mut placed) = (Contribution::default(), Vec::new());
+        for &endpoint in &all {
+            let Endpoint { task_id, node_id, networks, .. } = endpoint;
+            part.add_attachments(networks);
+            if superseded.contains(task_id.as_str()) {
+                part.superseded.push(task_id.clone());
+            } else {
+                part.routes.extend(self.routes(node_id, networks, endpoint.state));
+                placed.push(endpoint);
+            }
+        }
+        if let Some(frontend) = frontend {
+            part.networks.extend(frontend.vips.iter().map(|vip| vip.network_id.clone()));
+            part.networks.extend(frontend.networks.iter().map(|one| one.network_id.clone()));
+        }
+        let service = frontend.map(|frontend| assigned.service(frontend, &placed, &self.own));
+        set_entry(&mut self.services, id, service.map(Arc::new));
+
+        let routed =
+            frontend.filter(|one| !one.routes.is_empty() && !assigned.is_private(&self.own));
+        part.http_backends =
+            routed.map(|one| assigned.http_backends(one, &all)).unwrap_or_default();
+        self.ingress.set_service(id, routed.map(|one| assigned.routed_service(one, &all)));
+        (frontend.is_some() || !all.is_empty()).then_some(part)
+    }
+
+    /// Recomputes a standalone container. Returns `None` if it is gone.
+    fn update_container(&mut self, id: &String) -> Option<Contribution> {
+        let container = self.assigned.containers.get(id).map(Arc::as_ref);
+        set(
+            &mut self.view.containers,
+            id,
+            container.filter(|one| one.node_id == self.own).cloned(),
+        );
+        let remote = container.filter(|one| one.node_id != self.own && one.running);
+        set_entry(&mut self.remote_containers, id, remote.map(remote_container).map(Arc::new));
+
+        let (container, mut part) = (container?, Contribution::default());
+        part.add_attachments(&container.networks);
+        part.routes.extend(self.routes(&container.node_id, &container.networks, i32::MAX));
+        Some(part)
+    }
+
+    /// Returns the routes to a container on `node`. There are none unless that node is a peer.
+    fn routes(&self, node: &str, attachments: &[NetworkAttachment], priority: i32) -> Vec<Route> {
+        let Some(&node) = self.nodes.get(node) else { return Vec::new() };
+        let known =
+            attachments.iter().filter(|one| self.assigned.networks.contains_key(&one.network_id));
+        known
+            .filter_map(|one| Some(Route { address: address(&one.address)?, priority, node }))
+            .collect()
+    }
+
+    /// Recomputes the host-mode ports of the local tasks, and returns their containers.
+    fn update_local_tasks(
+        &mut self,
+        node_ports: impl Fn(&str) -> Vec<PortSpec>,
+    ) -> Vec<net::Container> {
+        let (previous, mut containers) = (mem::take(&mut self.port_tasks), Vec::new());
+        for task in self.assigned.tasks().filter(|task| !self.totals.superseded.contains(&task.id))
+        {
+            if let Some(service) =
+                self.assigned.task_port_service(task, &self.own, node_ports(&task.id))
+            {
+                set_entry(&mut self.services, &task.id, Some(Arc::new(service)));
+                self.port_tasks.insert(task.id.clone());
+            }
+            if !task.status.as_ref().is_some_and(|status| status.state().is_terminal()) {
+                containers.push(task_container(task));
+            }
+        }
+        for task in previous.difference(&self.port_tasks) {
+            self.services.remove(task);
+        }
+        containers
+    }
+}
+
+/// Sets or removes an entry.
+fn set<T>(map: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
+    match value {
+        Some(value) => map.insert(key.to_owned(), value),
+        None => map.remove(key),
+    };
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,167 @@
+//! The desired configuration of the ingress, as a snapshot that is cheap to compare with the one
+//! from which it was derived.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use shoal_proto::v1::{
+    IngressSettings, ProxyCertificate, ProxyClusterAddresses, ProxyEndpoints, ProxyRoutes,
+    ProxyUpdate,
+};
+
+use crate::control::difference;
+
+/// The complete configuration of a node's ingress.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct IngressConfig {
+    /// The cluster's ingress settings.
+    pub settings: IngressSettings,
+    /// Addresses of the nodes and of this node's gateways.
+    pub cluster_addresses: ProxyClusterAddresses,
+    /// Certificates by ID. The last certificate for a host is used.
+    pub certificates: OrdMap<String, Arc<ProxyCertificate>>,
+    /// Services by ID.
+    pub(crate) services: OrdMap<String, Arc<RoutedService>>,
+    /// Number of routes that enable the access log.
+    logged_routes: usize,
+}
+
+/// A service that has routes.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RoutedService {
+    /// The service's full name, which is unique.
+    pub name: String,
+    /// The routes and their password files.
+    pub routes: ProxyRoutes,
+    /// Addresses of the ready tasks.
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+impl IngressConfig {
+    /// Adds, replaces or removes the service with this ID.
+    pub fn set_service(&mut self, id: &str, service: Option<RoutedService>) {
+        let logged =
+            |one: &RoutedService| one.routes.routes.iter().filter(|route| route.access_log).count();
+        self.logged_routes += service.as_ref().map_or(0, logged);
+        let old = match service {
+            Some(service) => self.services.insert(id.to_owned(), Arc::new(service)),
+            None => self.services.remove(id),
+        };
+        self.logged_routes -= old.as_deref().map_or(0, logged);
+    }
+
+    /// Returns whether any service has a route.
+    #[must_use]
+    pub fn has_routes(&self) -> bool {
+        !self.services.is_empty()
+    }
+
+    pub(crate) fn has_access_log(&self) -> bool {
+        self.logged_routes > 0 || (self.settings.access_log && self.has_routes())
+    }
+
+    /// Returns the update for a proxy whose configuration is unknown.
+    pub(crate) fn full_update(&self) -> ProxyUpdate {
+        let services = self.services.values().map(Arc::as_ref).collect();
+        let hosts = self.certificates.values().map(|one| one.host.as_str()).collect();
+        ProxyUpdate { full: true, ..self.excerpt(services, &hosts) }
+    }
+
+    /// Returns the update for a proxy that has the configuration `old`.
+    pub(crate) fn update_since(&self, old: &Self) -> ProxyUpdate {
+        let [before, after] = changed_values(&old.services, &self.services);
+        let certificates = changed_values(&old.certificates, &self.certificates).concat();
+        let hosts = certificates.iter().map(|one| one.host.as_str()).collect();
+        difference(&old.excerpt(before, &hosts), &self.excerpt(after, &hosts))
+    }
+
+    /// Encodes the settings, the given services and the certificates of `hosts`.
+    fn excerpt(&self, services: Vec<&RoutedService>, hosts: &BTreeSet<&str>) -> ProxyUpdate {
+        let mut update = ProxyUpdate {
+            settings: Some(self.settings.clone()),
+            cluster_addresses: Some(self.cluster_addresses.clone()),
+            ..ProxyUpdate::default()
+        };
+        for RoutedService { name, routes, addresses } in services {
+            update.routes.insert(name.clone(), routes.clone());
+            if !addresses.is_empty() {
+                let addresses = addresses.iter().map(ToString::to_string).collect();
+                update.endpoints.insert(name.clone(), ProxyEndpoints { addresses });
+            }
+        }
+        if !hosts.is_empty() {
+            for one in self.certificates.values().filter(|one| hosts.contains(one.host.as_str())) {
+                update.certificates.insert(one.host.clone(), ProxyCertificate::clone(one));
+            }
+        }
+        update
+    }
+}
+
+/// Returns the old and the new values of the entries that differ.
+pub(crate) fn changed_values<'a, T: PartialEq>(
+    old: &'a OrdMap<String, Arc<T>>,
+    new: &'a OrdMap<String, Arc<T>>,
+) -> [Vec<&'a T>; 2] {
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    for item in old.diff(new) {
+        if let DiffItem::Remove(_, value) | DiffItem::Update { old: (_, value), .. } = item {
+            before.push(&**value);
+        }
+        if let DiffItem::Add(_, value) | DiffItem::Update { new: (_, value), .. } = item {
+            after.push(&**value);
+        }
+    }
+    [before, after]
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_proto::v1::HttpRoute;
+
+    use super::*;
+    use crate::monitor::Targets;
+
+    /// Returns configurations in which a name, a route and a host move between IDs.
+    fn configs() -> Vec<IngressConfig> {
+        let mut all = vec![IngressConfig::default()];
+        for (id, name, tasks) in [("1", "a", 0), ("1", "a", 2), ("1", "b", 1), ("2", "a", 1)] {
+            let route = HttpRoute { port: 80, ..HttpRoute::default() };
+            let routes = ProxyRoutes { routes: vec![route], ..ProxyRoutes::default() };
+            let addresses = (0..tasks).map(Ipv4Addr::from_bits).collect();
+            let mut config = IngressConfig::default();
+            config
+                .set_service(id, Some(RoutedService { name: name.to_owned(), routes, addresses }));
+            for id in (0..tasks).map(|number| number.to_string()) {
+                let certificate = ProxyCertificate {
+                    id: id.clone(),
+                    host: name.to_owned(),
+                    ..Default::default()
+                };
+                config.certificates.insert(id, Arc::new(certificate));
+            }
+            all.push(config);
+        }
+        all
+    }
+
+    #[test]
+    fn incremental_updates_equal_the_full_recomputation() {
+        for old in &configs() {
+            for new in &configs() {
+                assert_eq!(
+                    new.update_since(old),
+                    difference(&old.full_update(), &new.full_update())
+                );
+                let (mut targets, mut fresh) = (Targets::default(), Targets::default());
+                targets.update(old);
+                targets.update(new);
+                fresh.update(new);
+                assert_eq!(targets, fresh);
+            }
+        }
+    }
+}
