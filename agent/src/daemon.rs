@@ -155,6 +155,7 @@ pub(crate) async fn run(config: Config) -> anyhow::Result<Exit> {
             role: role.clone(),
             usage: usage.clone(),
             api_calls: api.metrics(),
+            sessions: managers.session_counters().clone(),
             credentials: credentials.clone(),
         });
         shoal_spawn::task(server::metrics::serve(listener, exporter));

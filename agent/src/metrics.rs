@@ -24,6 +24,7 @@ use tokio::sync::{Mutex, watch};
 pub(crate) use self::api_calls::ApiCalls;
 use self::node::NodeSnapshot;
 use self::task_events::TaskEvents;
+use crate::cluster::managers::SessionCounters;
 use crate::cluster::role::RoleHandle;
 
 /// How long scrapes share a response. Limits the CPU time that a flood of scrapes can use.
@@ -37,6 +38,7 @@ pub(crate) struct Sources {
     pub(crate) role: RoleHandle,
     pub(crate) usage: UsageMonitor,
     pub(crate) api_calls: ApiCalls,
+    pub(crate) sessions: SessionCounters,
     pub(crate) credentials: watch::Receiver<Option<Credentials>>,
 }
 
@@ -78,7 +80,7 @@ impl Exporter {
     }
 
     async fn render(&self) -> anyhow::Result<String> {
-        let Sources { node, role, usage, api_calls, credentials } = &self.sources;
+        let Sources { node, role, usage, api_calls, sessions, credentials } = &self.sources;
         let dns = tokio::time::timeout(DNS_TIMEOUT, node.network.dns_counters());
         let (sample, dns, routes) = tokio::join!(usage.sample(), dns, usage.route_counters());
         let raft = role.running().map(|manager| manager.raft());
@@ -91,6 +93,7 @@ impl Exporter {
             dns: dns.ok().flatten(),
             routes: routes.unwrap_or_default(),
             api_calls: api_calls.clone(),
+            sessions: sessions.clone(),
             certificate_expiry,
             raft,
         };

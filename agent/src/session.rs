@@ -1,13 +1,17 @@
 //! The agent's side of the dispatcher session. It works the same with a local or a remote manager.
 
 mod assignment_queue;
+mod connection;
 mod logs;
+mod takeover;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
+use prost::Message as _;
+use shoal_core::dispatch::resume::Received;
 use shoal_core::node::{REJOIN_HINT, RESET_HINT};
 use shoal_engine::{Node, Tasks};
 use shoal_manager::ca::Credentials;
@@ -19,34 +23,25 @@ use shoal_proto::v1::{
     AgentMessage, Assignments, AssignmentsAck, Heartbeat, Hello, Inventory, NodeMembership,
     NodeRole, PortConflict, PortProtocol, StatusUpdate, agent_message,
 };
-use shoal_rpc::dial::Dialer;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::Status;
 
 use self::assignment_queue::{AppliedSequence, AssignmentQueue};
+use self::connection::Connection;
+use self::takeover::Contact;
 use crate::cluster::is_removed;
-use crate::cluster::managers::Managers;
+use crate::cluster::managers::{Managers, SessionCounters};
 use crate::cluster::membership::NodeDir;
 use crate::distribution::image_p2p;
 
-/// These timeouts are short enough to detect a lost leader and find the new one well within its
-/// grace period for nodes.
-const DIALER: Dialer = Dialer {
-    connect_timeout: Duration::from_millis(700),
-    ping_interval: Duration::from_millis(500),
-    ping_timeout: Duration::from_secs(1),
-    ping_while_idle: true,
-};
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(700);
 /// Maximum retry delay once this node has been removed from the cluster.
 const MAX_RETRY_DELAY_REMOVED: Duration = Duration::from_secs(60);
 /// Maximum number of distinct errors remembered for log deduplication.
 const MAX_LOGGED_ERRORS: usize = 32;
-/// Time without an acknowledgement after which the manager is considered failed.
-const ACK_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum message size in bytes. One message can hold all of a node's assignments, including
 /// configs.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -61,7 +56,7 @@ enum SessionEnd {
     Closed,
     /// The manager redirected this node to another manager.
     Redirected,
-    /// The node's certificate or address has changed.
+    /// The leader, or the node's certificate or address, has changed.
     Outdated,
 }
 
@@ -77,9 +72,9 @@ pub(crate) async fn run(
     // Limit consecutive redirects, which may point to a manager that has just lost leadership.
     let mut redirects = 0;
     let mut tries = 0;
-    let queue = AssignmentQueue::new(tasks);
+    let mut inbox = Inbox { queue: AssignmentQueue::new(tasks), received: Received::default() };
     loop {
-        match run_session(&node, &queue, managers, credentials, dir, &mut backoff).await {
+        match try_next_manager(&node, &mut inbox, managers, credentials, dir, &mut backoff).await {
             Ok(SessionEnd::Redirected) if redirects < MAX_REDIRECTS => {
                 redirects += 1;
                 continue;
@@ -144,21 +139,51 @@ fn expired_hint() -> String {
     )
 }
 
-/// Connects to the next manager. Also returns its endpoint, for separate log connections.
-async fn connect(
+/// The assignments from all sessions so far.
+struct Inbox {
+    queue: AssignmentQueue,
+    /// Includes the queued assignments, which are applied even if their session ends.
+    received: Received,
+}
+
+/// Converts a manager's refusal into an error. If the node was removed, also stops all tasks,
+/// because they have been rescheduled elsewhere.
+fn rejected(status: &Status, inbox: &mut Inbox, managers: &Managers) -> anyhow::Error {
+    if is_removed(status) {
+        managers.set_removed(true);
+        inbox.received = Received::default();
+        let nothing = Assignments { full: true, ..Assignments::default() };
+        inbox.queue.push(nothing, &AppliedSequence::default());
+    }
+    anyhow!("the manager rejected the session: {}", status.message())
+}
+
+/// Runs a session with the next manager, until it ends or another manager takes over.
+async fn try_next_manager(
+    node: &Node,
+    inbox: &mut Inbox,
     managers: &Managers,
     credentials: &Credentials,
-) -> anyhow::Result<(Channel, Endpoint)> {
-    let address = managers.next().context("no manager is known")?;
-    let endpoint = DIALER.endpoint(&address, credentials.current().client_config())?;
-    let session = endpoint.connect().await;
-    let session = session.with_context(|| format!("cannot reach the manager at {address}"))?;
-    Ok((session, endpoint))
+    dir: &NodeDir,
+    backoff: &mut Backoff,
+) -> anyhow::Result<SessionEnd> {
+    let contact = Contact::new(managers.next().context("no manager is known")?);
+    tokio::select! {
+        biased;
+        end = run_session(node, inbox, &contact, managers, credentials, dir, backoff) => end,
+        successor = contact.lost(managers, credentials) => {
+            let address = successor.context("the manager stopped acknowledging heartbeats")?;
+            tracing::info!(address, "another manager has taken over");
+            managers.redirect(Some(address));
+            Ok(SessionEnd::Outdated)
+        }
+    }
 }
 
 async fn run_session(
     node: &Node,
-    queue: &AssignmentQueue,
+    inbox: &mut Inbox,
+    contact: &Contact,
     managers: &Managers,
     credentials: &Credentials,
     dir: &NodeDir,
@@ -166,7 +191,26 @@ async fn run_session(
 ) -> anyhow::Result<SessionEnd> {
     let mut renewed = credentials.watch();
     renewed.mark_unchanged();
-    let (channel, manager) = connect(managers, credentials).await?;
+    let connection = Connection::open(&contact.address, credentials)
+        .await
+        .with_context(|| format!("cannot reach the manager at {}", contact.address))?;
+    // The list of known assignments can be large, so only a leader that can use it receives it.
+    let known = match connection.find_leader(None).await {
+        Ok(Some(leader)) if leader.is_leader => {
+            contact.set_term(&leader);
+            inbox.received.known()
+        }
+        Ok(Some(leader)) if leader.address.is_empty() => {
+            bail!("the manager at {} is not the leader, and no leader is known", contact.address)
+        }
+        Ok(Some(leader)) => {
+            managers.redirect(Some(leader.address));
+            return Ok(SessionEnd::Redirected);
+        }
+        Ok(None) => None,
+        Err(status) => return Err(rejected(&status, inbox, managers)),
+    };
+    let channel = connection.channel.clone();
     let mut client = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
     let mut volumes = node.volumes.inventory();
     let mut unschedulable_reason = node.unschedulable_reason.subscribe();
@@ -196,35 +240,21 @@ async fn run_session(
         advertise_address: advertised.borrow_and_update().clone(),
         description: Some(description),
         protocol: PROTOCOL_VERSION,
+        known,
         unschedulable_reason: announced.or(unschedulable_reason.borrow_and_update().clone()),
     };
     let (outbound, stream) = mpsc::channel(BACKLOG);
     outbound.send(wrap(agent_message::Message::Hello(hello))).await?;
-    let begun = client.session(ReceiverStream::new(stream));
-    let begun = tokio::time::timeout(ACK_TIMEOUT, begun).await;
-    let mut inbound = match begun.context("the manager is not responding")? {
-        Ok(inbound) => inbound.into_inner(),
-        Err(status) => {
-            if is_removed(&status) {
-                managers.set_removed(true);
-                // Stop all tasks, because they have been rescheduled elsewhere.
-                queue.push(
-                    Assignments { full: true, ..Assignments::default() },
-                    &AppliedSequence::default(),
-                );
-            }
-            bail!("the manager rejected the session: {}", status.message());
-        }
-    };
+    let begun = client.session(ReceiverStream::new(stream)).await;
+    let mut inbound = begun.map_err(|status| rejected(&status, inbox, managers))?.into_inner();
     node.reports.resend_all();
     let _uplink = node.leader_client.open(channel);
-    let mut logs = logs::Publishers::new(node.clone(), manager);
+    let mut logs = logs::Publishers::new(node.clone(), connection.endpoint.clone());
     let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut number = 0;
     let mut images = image_p2p::ImageReporter::new(&node.images);
     node.lease.start_session();
-    let mut last_ack = Instant::now();
     let (applied_tx, mut applied) = watch::channel(0);
     // The last acknowledged heartbeat, and whether this session's first assignments have been
     // applied.
@@ -233,9 +263,6 @@ async fn run_session(
     loop {
         tokio::select! {
             _ = heartbeat.tick() => {
-                if last_ack.elapsed() > ACK_TIMEOUT {
-                    bail!("the manager stopped acknowledging heartbeats");
-                }
                 number += 1;
                 node.lease.sent(number, shoal_runtime::uptime());
                 let beat = Heartbeat { number };
@@ -276,9 +303,13 @@ async fn run_session(
                         update_membership(managers, dir, node, welcome.membership);
                         if let Some(period) = &welcome.heartbeat_period {
                             heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
+                            heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
                         }
                     }
-                    Some(Message::Assignments(assignments)) => queue.push(assignments.decode_shared()?, &applied_tx),
+                    Some(Message::Assignments(assignments)) => {
+                        count(managers.session_counters(), &assignments);
+                        inbox.queue.push(inbox.received.record(assignments)?, &applied_tx);
+                    }
                     Some(Message::LogSubscription(subscription)) => logs.handle(subscription),
                     Some(Message::DiscardLogs(removed)) => node.task_logs.discard(&removed.service_ids),
                     Some(Message::Redirect(redirect)) => {
@@ -293,7 +324,7 @@ async fn run_session(
                         update_membership(managers, dir, node, Some(membership));
                     }
                     Some(Message::HeartbeatAck(ack)) => {
-                        last_ack = Instant::now();
+                        contact.touch();
                         acked = Some(ack.number);
                     }
                     None => {}
@@ -304,7 +335,7 @@ async fn run_session(
                 is_synced = true;
                 outbound.send(wrap(agent_message::Message::Ack(AssignmentsAck { sequence }))).await?;
             }
-            Ok(()) = hosts.changed() => queue.reapply(),
+            Ok(()) = hosts.changed() => inbox.queue.reapply(),
             Ok(()) = advertised.changed() => return Ok(SessionEnd::Outdated),
             _ = renewed.changed() => return Ok(SessionEnd::Outdated),
         }
@@ -313,6 +344,15 @@ async fn run_session(
         if let Some(number) = acked.take_if(|_| is_synced || !node.lease.is_expired()) {
             node.lease.acknowledge(number);
         }
+    }
+}
+
+fn count(counters: &SessionCounters, assignments: &Assignments) {
+    counters.assignment_bytes.inc_by(assignments.encoded_len() as u64);
+    if assignments.full {
+        counters.full.inc();
+    } else if assignments.sequence == 1 {
+        counters.resumed.inc();
     }
 }
 

@@ -3,6 +3,7 @@
 mod commit_feed;
 mod concurrency_limit;
 mod images;
+mod leadership;
 mod node_membership;
 mod reports;
 mod session;
@@ -27,11 +28,11 @@ use shoal_core::volume_operation;
 use shoal_proto::v1::{
     AgentMessage, CheckImagesRequest, CheckImagesResponse, CreateLocalNetworkRequest,
     CreateLocalNetworkResponse, EndSearchRequest, EndSearchResponse, ErrorReason, FindBlobRequest,
-    FindBlobResponse, Hello, ManagerMessage, PublishLogsRequest, PublishLogsResponse, Redirect,
-    RemoveLocalNetworkRequest, RemoveLocalNetworkResponse, ReportRemovedImagesRequest,
-    ReportRemovedImagesResponse, ReportVolumeStepRequest, ReportVolumeStepResponse,
-    SetContainerNetworksRequest, SetContainerNetworksResponse, agent_message, dispatcher_server,
-    manager_message,
+    FindBlobResponse, FindLeaderRequest, FindLeaderResponse, Hello, ManagerMessage,
+    PublishLogsRequest, PublishLogsResponse, Redirect, RemoveLocalNetworkRequest,
+    RemoveLocalNetworkResponse, ReportRemovedImagesRequest, ReportRemovedImagesResponse,
+    ReportVolumeStepRequest, ReportVolumeStepResponse, SetContainerNetworksRequest,
+    SetContainerNetworksResponse, agent_message, dispatcher_server, manager_message,
 };
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::calling_node;
@@ -47,6 +48,7 @@ use crate::throttle::Throttle;
 use crate::transaction;
 use commit_feed::Feed;
 pub(crate) use concurrency_limit::ConcurrencyLimit;
+use leadership::Confirmation;
 use reports::Writer;
 
 /// Interval between agent heartbeats.
@@ -62,7 +64,7 @@ const QUERY_COST: Duration = Duration::from_millis(1);
 const WRITE_COST: Duration = Duration::from_millis(20);
 /// Rate limit cost of a call that scans all services.
 const SCAN_COST: Duration = Duration::from_millis(100);
-/// Rate limit cost of opening a session, which sends a full snapshot.
+/// Rate limit cost of opening a session, which visits all of the node's assignments.
 const SESSION_COST: Duration = Duration::from_millis(100);
 /// Cap on the size-based cost of a Hello, so that a node with a large description can still
 /// reconnect promptly.
@@ -84,6 +86,7 @@ struct Shared {
     liveness: Mutex<Liveness>,
     image_locations: Mutex<ImageLocations>,
     feed: Arc<Feed>,
+    confirmation: Confirmation,
     /// Origin of the dispatcher's monotonic timestamps.
     origin: Instant,
 }
@@ -97,6 +100,7 @@ impl Dispatcher {
             liveness: Mutex::default(),
             image_locations: Mutex::default(),
             feed: Feed::start(raft.published()),
+            confirmation: Confirmation::new(),
             origin: Instant::now(),
             raft,
             peers,
@@ -145,9 +149,8 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         if !self.shared.raft.is_leader() {
             return self.redirect_to_leader();
         }
-        if !self.shared.raft.is_responsive() {
-            return Err(Status::unavailable("this manager's disk is not responding"));
-        }
+        self.check_responsive()?;
+        let known = hello.known.take();
         let store = self.shared.raft.store();
         if store.cluster().is_none() {
             return Err(Status::unavailable("the cluster is being set up"));
@@ -162,11 +165,28 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let generation = self.shared.liveness.lock().begin(identity.node, self.now());
         self.shared.reports.update(|reports| reports.begin_session(identity.node));
         let address = hello.advertise_address.clone();
-        self.register(identity.node, hello).await?;
+        // The node waits for a slow commit instead of reconnecting, and must not time out meanwhile.
+        let mut registered = std::pin::pin!(self.register(identity.node, hello));
+        loop {
+            match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut registered).await {
+                Ok(result) => break result?,
+                Err(_) => self.record_heartbeat(identity.node, generation),
+            };
+        }
         self.shared.liveness.lock().mark_accepted(identity.node, generation);
         tracing::info!(node.id = %identity.node, "session");
-        let dispatcher = self.clone();
-        Ok(Response::new(session::serve(dispatcher, identity.node, generation, &address, inbound)))
+        let stream =
+            session::serve(self.clone(), identity.node, generation, &address, known, inbound);
+        Ok(Response::new(stream))
+    }
+
+    async fn find_leader(
+        &self,
+        request: Request<FindLeaderRequest>,
+    ) -> Result<Response<FindLeaderResponse>, Status> {
+        // A node's other calls must not delay its reconnection, so they have a separate limit.
+        self.shared.sessions.admit(calling_node(&request)?.node, QUERY_COST).await?;
+        self.next_leader(request.into_inner().previous).await.map(Response::new)
     }
 
     async fn publish_logs(

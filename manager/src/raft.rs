@@ -5,6 +5,7 @@
 //! [`Store`] changes only by applying committed entries in order. Proposals that arrive during a
 //! disk write are batched into one fsync.
 
+mod activity;
 mod bootstrap;
 mod compaction;
 mod conf_change;
@@ -21,7 +22,6 @@ mod term_cache;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -40,6 +40,7 @@ pub use shared_state::PublishedState;
 pub use shoal_seal::{DataKey, SealError};
 
 use crate::random;
+use activity::LastActivity;
 use driver::{Driver, DriverMessage};
 use snapshot::SnapshotFiles;
 
@@ -332,34 +333,6 @@ pub struct Raft {
 /// Maximum bytes of queued incoming messages: the largest snapshot plus headroom.
 const MAX_QUEUED_BYTES: usize = (1 << 30) + (64 << 20);
 
-/// How long the Raft thread may be busy before it counts as stalled on the disk. Matches the
-/// default election timeout.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The time at which the Raft thread last completed a work cycle.
-#[derive(Clone)]
-struct LastActivity {
-    origin: Instant,
-    millis: Arc<AtomicU64>,
-}
-
-impl Default for LastActivity {
-    fn default() -> Self {
-        Self { origin: Instant::now(), millis: Arc::default() }
-    }
-}
-
-impl LastActivity {
-    fn touch(&self) {
-        self.millis.store(self.origin.elapsed().as_millis() as u64, Ordering::Relaxed);
-    }
-
-    fn age(&self) -> Duration {
-        let last = Duration::from_millis(self.millis.load(Ordering::Relaxed));
-        self.origin.elapsed().saturating_sub(last)
-    }
-}
-
 /// Starts the Raft thread from the data in the configured directory, or as `config.begin`
 /// specifies. Returns once all entries known to be committed are applied.
 ///
@@ -463,6 +436,7 @@ impl Raft {
     /// Delivers a message from another member. It is dropped if it is malformed or the queue is
     /// full; Raft retransmits as needed.
     pub fn step(&self, bytes: Vec<u8>) {
+        self.activity.observe(&bytes, || self.status().id);
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.budget).try_acquire_many_owned(size) {
             // Ignore the error if Raft has stopped.
@@ -552,7 +526,17 @@ impl Raft {
     /// another leader may have been elected without this manager noticing.
     #[must_use]
     pub fn is_responsive(&self) -> bool {
-        self.activity.age() < STALL_TIMEOUT
+        !self.activity.is_stalled()
+    }
+
+    /// Returns the last time at which the Raft thread was stalled, which may be now.
+    pub(crate) fn last_stall(&self) -> Option<Instant> {
+        self.activity.last_stall()
+    }
+
+    /// Returns whether the Raft thread is stalled and the leader of a later term has made contact.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.activity.unseen_term().is_some_and(|term| term > self.status().term)
     }
 
     /// Waits until the leadership state satisfies `done`. Returns `false` if Raft has stopped.

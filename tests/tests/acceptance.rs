@@ -29,6 +29,7 @@ mod project_files;
 mod quorum_alert;
 mod registry_throttling;
 mod service_discovery;
+mod session_stalls;
 mod socket_example;
 mod stack_restore;
 mod static_client;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 use shoal_proto::Feature;
 use shoal_proto::v1::{NodeCondition, NodeMembership, NodeRole, UnschedulableReason};
 use tokio::sync::watch;
@@ -18,7 +19,18 @@ pub(crate) struct Managers {
     shared: Arc<Shared>,
 }
 
+/// Metrics of this node's sessions. Clones share state.
+#[derive(Clone, Default)]
+pub(crate) struct SessionCounters {
+    /// Sessions that began with a full snapshot.
+    pub(crate) full: Counter,
+    /// Sessions that began with a delta.
+    pub(crate) resumed: Counter,
+    pub(crate) assignment_bytes: Counter,
+}
+
 struct Shared {
+    counters: SessionCounters,
     addresses: Mutex<Addresses>,
     membership: watch::Sender<Option<NodeMembership>>,
     removed: AtomicBool,
@@ -51,9 +63,13 @@ impl Managers {
     pub(crate) fn new(advertise: watch::Receiver<String>) -> Self {
         let (addresses, membership) = (Mutex::default(), watch::channel(None).0);
         let (removed, announcement) = (AtomicBool::new(false), watch::Sender::default());
-        Self {
-            shared: Arc::new(Shared { addresses, membership, removed, announcement, advertise }),
-        }
+        let counters = SessionCounters::default();
+        let shared = Shared { counters, addresses, membership, removed, announcement, advertise };
+        Self { shared: Arc::new(shared) }
+    }
+
+    pub(crate) fn session_counters(&self) -> &SessionCounters {
+        &self.shared.counters
     }
 
     /// Returns this node's advertised address.

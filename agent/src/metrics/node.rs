@@ -14,6 +14,7 @@ use shoal_proto::api::time::timestamp;
 
 use super::page::Page;
 use super::{ApiCalls, containers};
+use crate::cluster::managers::SessionCounters;
 
 const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -24,6 +25,7 @@ pub(super) struct NodeSnapshot {
     pub(super) dns: Option<DnsCounters>,
     pub(super) routes: Vec<RouteStats>,
     pub(super) api_calls: ApiCalls,
+    pub(super) sessions: SessionCounters,
     pub(super) certificate_expiry: Option<SystemTime>,
     pub(super) raft: Option<Raft>,
 }
@@ -47,6 +49,7 @@ impl NodeSnapshot {
         let sizes = volumes.map(|volume| ([("volume", &volume.name)], volume.bytes as f64));
         page.series("shoal_volume_size_bytes", "Size of a named volume's files.", sizes)?;
         self.api_calls.write(page)?;
+        sessions(page, &self.sessions)?;
         pulls(page, &self.node)?;
         log_shipping(page, &self.node)?;
         ingress(page, &self.routes)?;
@@ -73,6 +76,14 @@ fn host(page: &mut Page<'_>, host: &HostSample) -> fmt::Result {
     page.series("shoal_node_network_receive_bytes_total", "Bytes received.", received)?;
     let sent = interfaces.map(|(labels, one)| (labels, one.sent_bytes as f64));
     page.series("shoal_node_network_transmit_bytes_total", "Bytes sent.", sent)
+}
+
+fn sessions(page: &mut Page<'_>, counters: &SessionCounters) -> fmt::Result {
+    let starts = [("full", counters.full.get()), ("resumed", counters.resumed.get())];
+    let starts = starts.map(|(start, count)| ([("start", start)], count as f64));
+    page.series("shoal_sessions_total", "Sessions opened with a leader.", starts)?;
+    let bytes = counters.assignment_bytes.get() as f64;
+    page.value("shoal_session_assignment_bytes_total", "Bytes of assignments received.", bytes)
 }
 
 fn pulls(page: &mut Page<'_>, node: &Node) -> fmt::Result {

@@ -7,6 +7,7 @@ pub mod assignment;
 pub mod catalog;
 pub mod liveness;
 pub mod rate_limit;
+pub mod resume;
 pub mod session;
 pub mod status_reports;
 pub mod status_validation;

@@ -1,5 +1,5 @@
-//! Runs one agent session: sends a full snapshot, then deltas. Commits that occur while a message
-//! is in flight are coalesced into the next message.
+//! Runs one agent session: sends what the node lacks, then deltas. Commits that occur while a
+//! message is in flight are coalesced into the next message.
 
 use std::pin::Pin;
 use std::time::{Duration, SystemTime};
@@ -12,7 +12,7 @@ use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
-    AgentMessage, Heartbeat, HeartbeatAck, ManagerMessage, Welcome, agent_message,
+    AgentMessage, Heartbeat, HeartbeatAck, KnownAssignments, ManagerMessage, Welcome, agent_message,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,6 +42,7 @@ pub(super) fn serve(
     node: NodeId,
     generation: SessionGeneration,
     address: &str,
+    known: Option<KnownAssignments>,
     inbound: Streaming<AgentMessage>,
 ) -> Pin<Box<dyn Stream<Item = Outbound> + Send>> {
     let (outbound, stream) = mpsc::channel(BACKLOG);
@@ -50,11 +51,13 @@ pub(super) fn serve(
         let (direct, direct_inbox) = mpsc::channel(MAX_QUEUED_SUBSCRIPTIONS);
         // Keep only the latest heartbeat, so that at most one acknowledgment is queued for a node
         // that does not read.
-        let (last_heartbeat, acks) = watch::channel(None);
+        let (last_heartbeat, heartbeats) = watch::channel(None);
+        let (confirmed, acks) = watch::channel(None);
         dispatcher.shared.broker.add_session(node, direct.clone());
         let raft = dispatcher.shared.raft.clone();
         tokio::select! {
-            () = send(&dispatcher, node, &outbound, direct_inbox, acks) => {}
+            () = send(&dispatcher, node, known, &outbound, direct_inbox, acks) => {}
+            () = confirm(&dispatcher, heartbeats, &confirmed) => {}
             () = receive(&dispatcher, node, generation, images, inbound, &last_heartbeat) => {}
             () = raft.deposed() => {}
         }
@@ -63,6 +66,20 @@ pub(super) fn serve(
         tracing::info!(node.id = %node, "session closed");
     });
     Box::pin(ReceiverStream::new(stream))
+}
+
+/// Releases heartbeats for acknowledgment once it is safe to renew the node's lease.
+async fn confirm(
+    dispatcher: &Dispatcher,
+    mut heartbeats: watch::Receiver<Option<u64>>,
+    confirmed: &watch::Sender<Option<u64>>,
+) {
+    while heartbeats.changed().await.is_ok() {
+        let number = *heartbeats.borrow_and_update();
+        if dispatcher.shared.confirmation.confirm(&dispatcher.shared.raft).await {
+            confirmed.send_replace(number);
+        }
+    }
 }
 
 /// Reads the agent's messages until it times out, disconnects, is removed or opens another session.
@@ -85,9 +102,7 @@ async fn receive(
             message = inbound.next(), if !is_throttled => message,
             () = tokio::time::sleep(THROTTLE_INTERVAL), if is_throttled => continue,
             _ = check.tick() => {
-                // If this manager is stalled, close the session so that the node finds the current
-                // leader.
-                if !dispatcher.is_current(node, generation) || !dispatcher.shared.raft.is_responsive() {
+                if !dispatcher.is_current(node, generation) || dispatcher.shared.raft.is_superseded() {
                     return;
                 }
                 // A removed node that does not read would never receive the removal error.
@@ -99,8 +114,7 @@ async fn receive(
         };
         let Some(Ok(message)) = message else { return };
         reading.spend(MESSAGE_COST, dispatcher.now());
-        if !dispatcher.shared.raft.is_responsive() || !dispatcher.record_heartbeat(node, generation)
-        {
+        if !dispatcher.record_heartbeat(node, generation) {
             return;
         }
         match message.message {
@@ -139,6 +153,7 @@ async fn receive(
 async fn send(
     dispatcher: &Dispatcher,
     node: NodeId,
+    known: Option<KnownAssignments>,
     outbound: &mpsc::Sender<Outbound>,
     mut direct: mpsc::Receiver<ManagerMessage>,
     mut heartbeats: watch::Receiver<Option<u64>>,
@@ -154,10 +169,11 @@ async fn send(
         heartbeat_period: Some(proto_duration(HEARTBEAT_INTERVAL)),
         membership: Some(sent_membership.clone()),
     });
-    let (mut session, full) = Session::begin(&snapshot.store, &snapshot.catalog, node);
-    feed.sent(Some(full.sequence));
-    drop(snapshot);
-    for message in [welcome, Message::Assignments(full)] {
+    let (mut session, first) =
+        Session::resume(&snapshot.store, &snapshot.catalog, node, known.as_ref());
+    feed.sent(Some(first.sequence));
+    drop((snapshot, known));
+    for message in [welcome, Message::Assignments(first)] {
         if outbound.send(Ok(ManagerMessage { message: Some(message) })).await.is_err() {
             return;
         }

@@ -29066,6 +29066,9 @@ pub struct Hello {
     /// Reason why the node cannot accept tasks; see NodeStatus.
     #[prost(message, optional, tag = "5")]
     pub unschedulable_reason: ::core::option::Option<UnschedulableReason>,
+    /// Assignments from earlier sessions. If unset, the session begins with a full snapshot.
+    #[prost(message, optional, tag = "65")]
+    pub known: ::core::option::Option<KnownAssignments>,
 }
 impl ::prost::Name for Hello {
     const NAME: &'static str = "Hello";
@@ -29075,6 +29078,67 @@ impl ::prost::Name for Hello {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.Hello".into()
+    }
+}
+/// The assignments that a node already has.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownAssignments {
+    /// Cluster epoch in which the node received them.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Concatenated 16-byte prefixes of the SHA-256 digests of the encoded AssignmentChange messages.
+    #[prost(bytes = "vec", tag = "2")]
+    pub digests: ::prost::alloc::vec::Vec<u8>,
+}
+impl ::prost::Name for KnownAssignments {
+    const NAME: &'static str = "KnownAssignments";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.KnownAssignments".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.KnownAssignments".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindLeaderRequest {
+    /// If the response would equal this one, the manager first waits a few seconds for a change.
+    #[prost(message, optional, tag = "1")]
+    pub previous: ::core::option::Option<FindLeaderResponse>,
+}
+impl ::prost::Name for FindLeaderRequest {
+    const NAME: &'static str = "FindLeaderRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FindLeaderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FindLeaderRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindLeaderResponse {
+    /// Whether the responding manager is the leader.
+    #[prost(bool, tag = "1")]
+    pub is_leader: bool,
+    /// Address of the leader, if it is known and is another manager.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Cluster epoch. Terms are only comparable within an epoch.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// Raft term.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+}
+impl ::prost::Name for FindLeaderResponse {
+    const NAME: &'static str = "FindLeaderResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.FindLeaderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.FindLeaderResponse".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -29290,7 +29354,7 @@ impl ::prost::Name for Redirect {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {
     /// Whether this is a full snapshot that replaces all assignments. Otherwise it is a delta from
-    /// `sequence - 1`.
+    /// `sequence - 1`, or from Hello.known if it is the session's first message.
     #[prost(bool, tag = "1")]
     pub full: bool,
     #[prost(uint64, tag = "2")]
@@ -29306,6 +29370,10 @@ pub struct Assignments {
     /// have known about the tasks that they omit.
     #[prost(uint64, optional, tag = "5")]
     pub epoch: ::core::option::Option<u64>,
+    /// Positions in KnownAssignments.digests of the objects that have changed or are no longer
+    /// assigned. Only set in the first message of a resumed session.
+    #[prost(uint32, repeated, tag = "65")]
+    pub outdated: ::prost::alloc::vec::Vec<u32>,
 }
 impl ::prost::Name for Assignments {
     const NAME: &'static str = "Assignments";
@@ -29881,6 +29949,22 @@ pub mod dispatcher_client {
             );
             crate::grpc::client::Connection(&mut self.inner).stream(call)
         }
+        /// Returns the leader that this manager knows. Nodes call it before they open a session, and on the
+        /// other managers while their leader is silent.
+        pub fn find_leader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindLeaderRequest>,
+        ) -> crate::grpc::Reply<'_, super::FindLeaderResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Dispatcher/FindLeader",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
         /// disconnects.
         pub fn publish_logs(
@@ -30048,6 +30132,15 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::AgentMessage>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
+        /// Returns the leader that this manager knows. Nodes call it before they open a session, and on the
+        /// other managers while their leader is silent.
+        async fn find_leader(
+            &self,
+            request: tonic::Request<super::FindLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindLeaderResponse>,
+            tonic::Status,
+        >;
         /// Publishes log entries for a LogSubscription. The manager closes the stream when the subscriber
         /// disconnects.
         async fn publish_logs(
@@ -30213,6 +30306,13 @@ pub mod dispatcher_server {
                 "/shoal.v1.Dispatcher/Session" => {
                     call.with_stream(inner, |s, r| T::session(s, r), Responses::stream)
                 }
+                "/shoal.v1.Dispatcher/FindLeader" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::find_leader(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Dispatcher/PublishLogs" => {
                     call.with_stream(
                         inner,
@@ -30318,6 +30418,8 @@ pub mod dispatcher_server {
 }
 crate::grpc::wire_message!(AgentMessage);
 crate::grpc::wire_message!(ManagerMessage);
+crate::grpc::wire_message!(FindLeaderRequest);
+crate::grpc::wire_message!(FindLeaderResponse);
 crate::grpc::wire_message!(PublishLogsRequest);
 crate::grpc::wire_message!(PublishLogsResponse);
 crate::grpc::wire_message!(SetContainerNetworksRequest);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_core::dispatch::resume::Received;
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::manager_message::Message;
 use shoal_proto::v1::{
@@ -37,6 +38,7 @@ pub(super) struct Agent {
     up: bool,
     pub(super) tasks: BTreeMap<String, SimTask>,
     pub(super) known: ClusterView,
+    received: Received,
     session: Option<u64>,
     is_registered: bool,
     next_try: Time,
@@ -91,6 +93,7 @@ impl Agent {
             up: true,
             tasks: BTreeMap::new(),
             known: ClusterView::default(),
+            received: Received::default(),
             session: None,
             is_registered: false,
             next_try: Time::ZERO,
@@ -123,6 +126,7 @@ impl Agent {
         self.drop_session(world);
         self.up = true;
         self.lease = None;
+        self.received = Received::default();
         for running in self.tasks.values_mut() {
             running.runs = false;
         }
@@ -208,6 +212,7 @@ impl Agent {
             }),
             protocol: shoal_proto::PROTOCOL_VERSION,
             unschedulable_reason: None,
+            known: self.received.known().filter(|_| world.meter.is_none()),
         };
         if self.may_fail && world.rng.chance(10) {
             malicious_nodes::hello(&mut world.rng, &mut hello);
@@ -236,8 +241,10 @@ impl Agent {
                 let inventory = agent_message::Message::Inventory(Inventory::default());
                 world.send_up(session, up(inventory));
             }
-            Some(Message::Assignments(assignments)) => {
+            Some(Message::Assignments(mut assignments)) => {
                 if world.meter.is_none() {
+                    assignments =
+                        self.received.record(assignments).expect("assignments should decode");
                     self.known.apply(&assignments);
                 }
                 let sequence = assignments.sequence;

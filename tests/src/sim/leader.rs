@@ -130,8 +130,8 @@ impl RunningManager {
                 let Some(agent_session) = lead.sessions.get_mut(&session) else { return };
                 if outcome.is_ok() {
                     lead.loops.liveness().mark_accepted(agent_session.node, agent_session.turn);
-                    agent_session.hello = None;
-                    lead.feed.welcome(world, session, agent_session.node);
+                    let known = agent_session.hello.take().and_then(|hello| hello.known);
+                    lead.feed.welcome(world, session, agent_session.node, known.as_ref());
                     lead.pending_sessions.remove(&session);
                 }
                 // On failure the hello is kept, so registration is retried.
@@ -221,8 +221,8 @@ impl RunningManager {
                     let new = node::registered(&store, old, &arrival, now);
                     if **old == new {
                         lead.loops.liveness().mark_accepted(agent_session.node, agent_session.turn);
-                        agent_session.hello = None;
-                        lead.feed.welcome(world, id, agent_session.node);
+                        let known = agent_session.hello.take().and_then(|hello| hello.known);
+                        lead.feed.welcome(world, id, agent_session.node, known.as_ref());
                         lead.pending_sessions.remove(&id);
                         acted = true;
                     } else {

@@ -13,7 +13,7 @@ use shoal_manager::raft::Commit;
 use shoal_proto::NodeId;
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::v1::manager_message::Message;
-use shoal_proto::v1::{Assignments, ManagerMessage, NodeMembership, Welcome};
+use shoal_proto::v1::{Assignments, KnownAssignments, ManagerMessage, NodeMembership, Welcome};
 
 use super::{Time, World};
 
@@ -125,7 +125,13 @@ impl Feed {
         }
     }
 
-    pub(super) fn welcome(&mut self, world: &mut World, id: u64, node: NodeId) {
+    pub(super) fn welcome(
+        &mut self,
+        world: &mut World,
+        id: u64,
+        node: NodeId,
+        known: Option<&KnownAssignments>,
+    ) {
         let lease = Some(proto_duration(Settings::from_store(&self.store).fencing_lease));
         let welcome = Welcome {
             node_id: node.to_string(),
@@ -134,7 +140,7 @@ impl Feed {
         };
         world.send_down(id, ManagerMessage { message: Some(Message::Welcome(welcome)) });
         let number = self.acked_versions.begin(node);
-        let (session, first) = Session::begin(&self.store, &self.catalog, node);
+        let (session, first) = Session::resume(&self.store, &self.catalog, node, known);
         self.acked_versions.sent(node, number, Some(first.sequence));
         self.sessions.insert(id, FeedSession { node, number, session });
         self.by_node.insert(node, id);

@@ -197,7 +197,7 @@ fn no_writes_lost_on_full_slow_or_torn_disk() {
 }
 
 /// Injects system call faults into the agent until the returned strace process exits.
-fn inject_faults(agent: &Agent, injection: &str) -> Child {
+pub(crate) fn inject_faults(agent: &Agent, injection: &str) -> Child {
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-p", &agent.pid().to_string()]);
     command.args(["-e", "trace=fsync,fdatasync,pwrite64,fallocate,ftruncate", "-e", injection]);

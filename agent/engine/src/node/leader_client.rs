@@ -95,7 +95,7 @@ impl LeaderClient {
                 Ok(Err(status))
                     if matches!(
                         status.code(),
-                        Code::Unavailable | Code::Aborted | Code::Unknown
+                        Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown
                     ) =>
                 {
                     status.message().clone_into(&mut last);

@@ -11,6 +11,7 @@ use shoal_proto::{NodeId, PayloadId, ServiceId, TaskId, VolumeId};
 
 use crate::access::{limit_loader_images, task_image_limits};
 use crate::dispatch::catalog::{Catalog, Entries, Entry, Topic};
+use crate::dispatch::resume::{Comparison, Digest};
 use crate::orchestrator::host_shutdown::dependency_names;
 use crate::store::{Key, Payload, Store, Task, Volume};
 
@@ -110,6 +111,18 @@ impl Assignments {
         v1::Assignments { full: true, ..self.since(&Self::default()) }
     }
 
+    /// Returns the delta from the objects that a reconnecting node has listed.
+    pub(crate) fn since_known(&self, mut known: Comparison) -> v1::Assignments {
+        let mut changes = Vec::new();
+        self.local.since(&LocalAssignments::default(), &mut changes);
+        let changes = changes.into_iter().map(|change| AssignmentChange { change: Some(change) });
+        let changes = changes.filter(|change| known.add(Digest::of(change))).collect();
+        let entries = self.topics.iter().flat_map(|(_, entries)| entries.values());
+        let missing = entries.filter(|Entry(_, digest)| known.add(*digest));
+        let shared = missing.map(|Entry(encoded, _)| encoded.clone()).collect();
+        v1::Assignments { changes, shared, outdated: known.outdated(), ..Default::default() }
+    }
+
     /// Returns the delta from `old`. The caller must set the sequence number.
     #[must_use]
     pub fn since(&self, old: &Self) -> v1::Assignments {
@@ -125,6 +138,7 @@ impl Assignments {
             changes: changes.collect(),
             shared,
             epoch: None,
+            outdated: Vec::new(),
         }
     }
 

@@ -500,7 +500,7 @@ impl<'a> Update<'a> {
         let before = before.unwrap_or_default();
         let change = change.filter(|_| !topics.is_empty());
         let encoded = |change| AssignmentChange { change: Some(change) }.encode_to_vec();
-        let entry = change.map(|change| Entry(encoded(change).into()));
+        let entry = change.map(|change| Entry::new(encoded(change).into()));
         let version = self.store.version();
         for topic in before.union(&topics) {
             let entries = self.catalog.topics.entry(*topic);

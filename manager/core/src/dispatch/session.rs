@@ -1,5 +1,5 @@
-//! The assignment stream of an agent session: a full snapshot followed by deltas. A task that
-//! accepts connections is only told to stop once other nodes have stopped routing to it.
+//! The assignment stream of an agent session: the objects that the node lacks, followed by deltas.
+//! A task that accepts connections is only told to stop once other nodes have stopped routing to it.
 //!
 //! The caller signals possible changes ([`Catalog::observe`]) and transports the messages.
 
@@ -14,6 +14,7 @@ use shoal_proto::{NodeId, TaskId};
 use crate::clock_random::Instant;
 use crate::dispatch::assignment::Assignments;
 use crate::dispatch::catalog::Catalog;
+use crate::dispatch::resume::Comparison;
 use crate::store::Store;
 
 pub use acked_versions::AckedVersions;
@@ -45,9 +46,24 @@ impl Session {
     /// Starts a session and returns it with the initial full snapshot.
     #[must_use]
     pub fn begin(store: &Store, catalog: &Catalog, node: NodeId) -> (Self, v1::Assignments) {
+        Self::resume(store, catalog, node, None)
+    }
+
+    /// Starts a session and returns it with the delta from the objects that the node has `listed`.
+    /// Returns a full snapshot instead if the list is missing, invalid or from another epoch.
+    #[must_use]
+    pub fn resume(
+        store: &Store,
+        catalog: &Catalog,
+        node: NodeId,
+        listed: Option<&v1::KnownAssignments>,
+    ) -> (Self, v1::Assignments) {
         let known = Assignments::for_node(store, catalog, node);
-        let epoch = Some(store.cluster().map_or(0, |cluster| cluster.state.epoch));
-        let first = v1::Assignments { sequence: 1, epoch, ..known.snapshot() };
+        let epoch = store.cluster().map_or(0, |cluster| cluster.state.epoch);
+        let first = match listed.filter(|listed| listed.epoch == epoch).and_then(Comparison::new) {
+            Some(listed) => v1::Assignments { sequence: 1, ..known.since_known(listed) },
+            None => v1::Assignments { sequence: 1, epoch: Some(epoch), ..known.snapshot() },
+        };
         let node_version = catalog.node_version(node);
         (Self { node, known, node_version, sequence: 1, held: BTreeMap::new() }, first)
     }

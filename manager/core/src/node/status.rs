@@ -72,7 +72,8 @@ pub fn registered(
         let mut others = store.nodes().filter(|other| other.id != node.id);
         others.any(|other| other.spec.name == name || other.id.to_string().starts_with(name))
     };
-    if !registration.name.is_empty() && !is_taken(&registration.name) {
+    let is_renamed = !registration.name.is_empty() && registration.name != node.spec.name;
+    if is_renamed && !is_taken(&registration.name) {
         node.spec.name.clone_from(&registration.name);
     }
     node.description.clone_from(&registration.description);

@@ -203,6 +203,7 @@ const CONTROL: &[Method] = &[
 
 const DISPATCHER: &[Method] = &[
     rpc("Session", Permission::Node, Manager),
+    rpc("FindLeader", Permission::Node, Manager),
     rpc("PublishLogs", Permission::Node, Manager),
     rpc("SetContainerNetworks", Permission::Node, Manager),
     rpc("CreateLocalNetwork", Permission::Node, Manager),

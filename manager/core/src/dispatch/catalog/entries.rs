@@ -7,6 +7,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use prost::bytes::Bytes;
 
+use crate::dispatch::resume::Digest;
 use crate::store::{Key, SingletonId};
 
 /// Base length of a topic's change log. The log grows by one for every `ENTRIES_PER_LOG_SLOT`
@@ -17,15 +18,21 @@ const ENTRIES_PER_LOG_SLOT: usize = 16;
 /// The smallest possible key.
 const MIN_KEY: Key = Key::Cluster(SingletonId);
 
-/// An encoded [`AssignmentChange`](shoal_proto::v1::AssignmentChange). Clones share their buffer,
-/// so equality is usually a pointer comparison.
+/// An encoded [`AssignmentChange`](shoal_proto::v1::AssignmentChange) and its digest. Clones share
+/// their buffer.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry(pub(crate) Bytes);
+pub(crate) struct Entry(pub(crate) Bytes, pub(crate) Digest);
+
+impl Entry {
+    pub(super) fn new(encoded: Bytes) -> Self {
+        let digest = Digest::of_encoded(&encoded);
+        Self(encoded, digest)
+    }
+}
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Self) -> bool {
-        let is_same = self.0.as_ptr() == other.0.as_ptr() && self.0.len() == other.0.len();
-        is_same || self.0 == other.0
+        self.1 == other.1
     }
 }
 
@@ -73,6 +80,10 @@ impl Entries {
 
     pub(crate) fn get(&self, key: Key) -> Option<&Entry> {
         self.all.get(&key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Entry> {
+        self.all.values()
     }
 
     /// Returns the keys from `first` onward.
@@ -157,7 +168,7 @@ mod tests {
         for version in 6..600 {
             for _ in 0..=random.below(4) {
                 let (key, content) = (key(random.below(40)), random.below(4) as usize);
-                let entry = (content > 0).then(|| Entry(Bytes::from(vec![1; content])));
+                let entry = (content > 0).then(|| Entry::new(Bytes::from(vec![1; content])));
                 if now.get(key) != entry.as_ref() {
                     now.set(version, key, entry);
                 }
@@ -176,7 +187,7 @@ mod tests {
         );
         // Unrelated history: the topic was recreated or comes from another manager.
         let mut recreated = Entries::new(700);
-        recreated.set(700, key(1), Some(Entry(Bytes::from_static(b"new"))));
+        recreated.set(700, key(1), Some(Entry::new(Bytes::from_static(b"new"))));
         assert_eq!(recreated.since(&now).count(), now.compare(&recreated).count());
         assert_eq!(Entries::default().since(&now).count(), now.all.len());
     }

@@ -8,6 +8,7 @@ use shoal_proto::v1::{self, NodeState, PayloadKind, PayloadSpec, TaskState};
 use shoal_proto::{ContainerId, NodeId, PayloadId, ServiceId, TaskId};
 
 use super::{AffectedNodes, Catalog, Topic};
+use crate::dispatch::resume::Received;
 use crate::dispatch::session::Session;
 use crate::store::{Change, Key, Meta, Object, Observation, Payload, Service, Store, Task};
 use crate::testing::{
@@ -206,4 +207,40 @@ fn published_task_wakes_only_edge_nodes_and_its_network() {
     let events = cluster.put(attached_task(1, &web, 1, 2, TaskState::Running));
     let expected = AffectedNodes { all: false, nodes: [node(1).id, node(2).id].into() };
     assert_eq!(catalog.observe(&cluster.store, &events), expected);
+}
+
+#[test]
+fn resumed_sessions_keep_agents_in_sync() {
+    let id = NodeId::from_bits(1);
+    for seed in 0..20 {
+        let (mut random, mut cluster) = (Lcg(seed), Cluster::default());
+        for number in 1..=2 {
+            cluster.put(with_address(node(number)));
+            cluster.put(network(number, &format!("net-{number}"), ""));
+        }
+        let (mut agent, mut received) = (Agent::default(), Received::default());
+        for round in 0..15 {
+            let mut catalog = Catalog::from_store(&cluster.store);
+            let known = received.known();
+            let (mut session, first) =
+                Session::resume(&cluster.store, &catalog, id, known.as_ref());
+            assert_eq!(first.full, round == 0);
+            agent.apply(received.record(first).unwrap());
+            assert_eq!(agent, Agent::expected(&cluster.store, id), "seed {seed}, round {round}");
+            let (old_disk, delivered) = (cluster.store.clone(), random.below(16));
+            for step in 0..16 {
+                let changes = any_change(&cluster, &mut random);
+                let index = cluster.store.version() + 1;
+                let Ok(events) = cluster.store.apply(index, changes) else { continue };
+                catalog.observe(&cluster.store, &events);
+                let next = session.next(&cluster.store, &catalog, Duration::ZERO, |_| true);
+                if let Some(next) = next.filter(|_| step < delivered) {
+                    agent.apply(received.record(next).unwrap());
+                }
+            }
+            if random.below(5) == 0 {
+                cluster.store = old_disk;
+            }
+        }
+    }
 }
