@@ -1,5 +1,5 @@
-//! Zero-copy bidirectional TCP forwarding with splice(2). Each direction holds a pipe only while
-//! data is flowing.
+//! Bidirectional TCP forwarding. Small messages are copied, which takes fewer system calls. Bulk data
+//! is moved with splice(2), and each direction holds a pipe only while such data is flowing.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
@@ -24,7 +24,7 @@ use super::published_ports::{PortPermit, PortQuota};
 const PIPE_CAPACITY: usize = 65_536;
 /// How long an idle pipe is kept, so that request-response traffic does not create one per message.
 const PIPE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Buffer size in bytes for copying when no pipe is available.
+/// Buffer size in bytes for copying. A source that fills the buffer is spliced.
 const COPY_BUFFER_SIZE: usize = 16_384;
 /// Idle timeout for a half-closed connection, whose other side may never close. Matches
 /// nf_conntrack_tcp_timeout_fin_wait, which applies to DNAT connections.
@@ -129,11 +129,13 @@ async fn forward(
 ) -> io::Result<()> {
     loop {
         source.readable().await?;
-        let state = match Pipe::new(files) {
-            Some(pipe) => pipe.transfer(source, to.as_ref(), activity).await?,
-            // Out of file descriptors: fall back to copying.
-            None => copy(source, to, activity).await?,
-        };
+        let mut state = copy(source, to, activity).await?;
+        // Without file descriptors for a pipe, keep copying.
+        if state == SourceState::Busy
+            && let Some(pipe) = Pipe::new(files)
+        {
+            state = pipe.transfer(source, to.as_ref(), activity).await?;
+        }
         if state == SourceState::Eof {
             return Ok(());
         }
@@ -154,10 +156,12 @@ async fn wait_until_sent(socket: &TcpStream) -> io::Result<()> {
     socket.async_io(Interest::WRITABLE, check).await
 }
 
-/// State of the source after its available data has been forwarded.
+/// State of the source after some of its data has been forwarded.
 #[derive(Debug, PartialEq, Eq)]
 enum SourceState {
     Idle,
+    /// More data is probably waiting.
+    Busy,
     Eof,
 }
 
@@ -230,12 +234,15 @@ async fn copy(
     to: &mut WriteHalf<'_>,
     activity: &Activity,
 ) -> io::Result<SourceState> {
-    let mut buffer = vec![0; COPY_BUFFER_SIZE];
-    match from.try_read(&mut buffer) {
+    let mut buffer = Vec::with_capacity(COPY_BUFFER_SIZE);
+    match from.try_read_buf(&mut buffer) {
         Ok(0) => return Ok(SourceState::Eof),
         Ok(length) => {
-            to.write_all(&buffer[..length]).await?;
+            to.write_all(&buffer).await?;
             activity.transfers.fetch_add(1, Relaxed);
+            if length >= COPY_BUFFER_SIZE {
+                return Ok(SourceState::Busy);
+            }
         }
         Err(error) if error.kind() == ErrorKind::WouldBlock => {}
         Err(error) => return Err(error),

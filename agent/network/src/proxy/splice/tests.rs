@@ -202,7 +202,7 @@ async fn applies_backpressure_without_losing_data() {
 #[tokio::test]
 async fn resumes_after_idle_period() {
     let (mut client, mut server, forwarder) = start(false).await;
-    for part in [b"before", b"after."] {
+    for part in [&noise(7, COPY_BUFFER_SIZE)[..], b"after"] {
         client.write_all(part).await.unwrap();
         assert_eq!(read(&mut server, part.len()).await, part);
         tokio::time::sleep(PIPE_IDLE_TIMEOUT + Duration::from_millis(200)).await;
@@ -214,10 +214,13 @@ async fn resumes_after_idle_period() {
 #[tokio::test]
 async fn urgent_data_does_not_stall_forwarding() {
     let (mut client, mut server, forwarder) = start(false).await;
-    client.write_all(b"ab").await.unwrap();
-    assert_eq!(send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap(), 1);
-    client.write_all(b"cd").await.unwrap();
-    assert_eq!(read(&mut server, 4).await, b"abcd", "the non-urgent data should arrive");
+    // The first round is copied, and the second is spliced.
+    for length in [2, COPY_BUFFER_SIZE + 2] {
+        client.write_all(&noise(8, length)).await.unwrap();
+        assert_eq!(send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap(), 1);
+        client.write_all(b"cd").await.unwrap();
+        assert!(read(&mut server, length + 2).await.ends_with(b"cd"), "after {length} bytes");
+    }
     drop(client);
     assert_eq!(read_to_end(&mut server).await, b"");
     drop(server);
