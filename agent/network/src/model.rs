@@ -11,6 +11,7 @@ pub(crate) mod lan;
 pub(crate) mod masquerade;
 pub(crate) mod name;
 pub(crate) mod port_holders;
+pub(crate) mod port_index;
 pub(crate) mod port_range;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;

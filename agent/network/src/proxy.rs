@@ -4,13 +4,16 @@
 //!
 //! The proxy is a separate process ([`process`]) that outlives the agent, like a container shim.
 //! This module is the agent's side. It opens the listening sockets and keeps a copy of each, so
-//! that they stay open if either process exits. It sends the full configuration on every change.
+//! that they stay open if either process exits. It sends the full configuration when it connects
+//! to a proxy, and then only the changes.
 
 mod config;
 pub(crate) mod dns;
 pub(crate) mod fd_quota;
 mod namespace_sockets;
 mod port_claims;
+mod port_grants;
+mod port_requests;
 mod process;
 mod proxy_protocol;
 mod published_ports;
@@ -19,6 +22,8 @@ mod sockets;
 mod splice;
 mod supervisor;
 mod tcp;
+#[cfg(test)]
+mod testing;
 mod udp;
 mod udp_socket;
 mod unbound_ranges;
@@ -34,12 +39,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::NetworkError;
 use crate::model::DNS_PORT;
-use crate::model::desired::{Desired, HostPort};
+use crate::model::collections::{CountedSet, OrdMap, OrdSet, set_entry};
+use crate::model::desired::{Desired, HostPort, HostPorts};
 use crate::model::port_holders::Holdings;
-use config::{Config, DnsClient, Listeners, Role, encoded};
+use config::{Config, DnsClient, Role, Settings};
 pub(crate) use namespace_sockets::NamespaceSockets;
 use port_claims::Claim;
-pub(crate) use port_claims::{PortOutcome, RefusalCause};
+pub(crate) use port_grants::{PortOutcome, RefusalCause};
+use port_requests::Requests;
 pub use process::run_if_proxy;
 use published_ports::Backends;
 use sockets::{ListenAddr, Socket, Sockets};
@@ -55,9 +62,9 @@ const PROFILE: Profile = Profile {
     seccomp: include_str!("proxy/seccomp.json"),
     is_oom_protected: true,
 };
-/// Control frame whose payload is a [`dns::DnsConfig`].
+/// Control frame whose payload is a [`dns::DnsUpdate`].
 const SET_DNS: u8 = b'N';
-/// Control frame whose payload is [`Listeners`].
+/// Control frame whose payload is a [`config::ListenerUpdate`].
 const SET_LISTENERS: u8 = b'P';
 /// Control frame that requests the [`dns::DnsCounters`].
 const GET_COUNTERS: u8 = b'C';
@@ -89,8 +96,17 @@ pub(crate) struct Proxy {
     /// Ports that are held without a claim: ingress ports, and those of standalone containers,
     /// which have none between two runs.
     unclaimed: Holdings,
+    requests: Requests,
     /// Published ports in the desired state, with their backends.
-    ports: BTreeMap<ListenAddr, Backends>,
+    ports: BTreeMap<ListenAddr, Arc<Backends>>,
+    /// Addresses of the backends in `ports`.
+    backend_addresses: CountedSet<IpAddr>,
+    /// See [`PortOutcome::forwarded`].
+    forwarded: OrdSet<HostPorts>,
+    /// The sockets of the last published configuration, with their roles.
+    listeners: OrdMap<ListenAddr, (Socket, Role)>,
+    /// The ports in `listeners` that have no backends.
+    idle_ports: OrdSet<HostPort>,
     unbound: UnboundRanges,
     /// DNS listening addresses.
     gateways: BTreeSet<ListenAddr>,
@@ -101,10 +117,9 @@ pub(crate) struct Proxy {
     dns_clients: BTreeMap<String, (Vec<IpAddr>, NamespaceSockets)>,
     /// Whether any port forwards to a container on another node.
     has_remote_backends: bool,
-    names: Arc<[u8]>,
-    /// Whether a desired state has been applied. Until then, the previous agent's configuration is
-    /// left untouched.
-    is_configured: bool,
+    /// The last applied state. Until there is one, the previous agent's configuration is left
+    /// untouched.
+    desired: Option<Arc<Desired>>,
     config: watch::Sender<Arc<Config>>,
     counter_requests: mpsc::Sender<CounterRequest>,
     done: watch::Receiver<u64>,
@@ -151,62 +166,70 @@ impl Proxy {
         let (supervisor, inherited) = adopted.map_err(NetworkError::io(&setup.dir))?;
         let (counter_requests, requests) = mpsc::channel(1);
         shoal_spawn::task(supervisor.run(requests));
-        Ok(Self {
+        Ok(Self::new(setup, Sockets::adopt(inherited), config, counter_requests, done))
+    }
+
+    fn new(
+        setup: ProxyOptions,
+        sockets: Sockets,
+        config: watch::Sender<Arc<Config>>,
+        counter_requests: mpsc::Sender<CounterRequest>,
+        done: watch::Receiver<u64>,
+    ) -> Self {
+        Self {
             setup,
-            sockets: Sockets::adopt(inherited),
+            sockets,
             reserved: Holdings::default(),
             claims: BTreeMap::new(),
             unclaimed: Holdings::default(),
+            requests: Requests::default(),
             ports: BTreeMap::new(),
+            backend_addresses: CountedSet::default(),
+            forwarded: OrdSet::new(),
+            listeners: OrdMap::new(),
+            idle_ports: OrdSet::new(),
             unbound: UnboundRanges::default(),
             gateways: BTreeSet::new(),
             dns_fallback_ports: BTreeMap::new(),
             dns_clients: BTreeMap::new(),
             has_remote_backends: false,
-            names: Arc::default(),
-            is_configured: false,
+            desired: None,
             config,
             counter_requests,
             done,
-        })
-    }
-
-    /// Releases the ports claimed by `owner`. Ports in the desired state stay open. Returns whether
-    /// any socket was closed.
-    pub(crate) fn release(&mut self, owner: &str) -> (bool, Acknowledgement) {
-        self.claims.remove(owner);
-        (self.close_unused(), self.publish_config())
+        }
     }
 
     /// Applies the desired state and returns which ports their services hold.
     pub(crate) async fn apply(&mut self, desired: &Desired) -> (PortOutcome, Acknowledgement) {
-        self.is_configured = true;
-        self.update_dns(desired);
-        self.prune_claims(desired);
-        let mut outcome = self.open_ports(desired);
+        let before = self.desired.replace(Arc::new(desired.clone()));
+        if before.is_none_or(|before| before.networks != desired.networks)
+            || self.dns_fallback_ports.values().any(Option::is_none)
+        {
+            self.open_gateways(desired);
+        }
+        self.requests.update(&desired.services);
+        self.prune_claims();
+        let mut outcome = self.open_ports();
         if self.close_unused() && !outcome.refusals.is_empty() {
             // Specific and wildcard binds of one port conflict. Retry once the proxy has closed its
             // copy of the old socket.
             self.publish_config().received().await;
-            outcome = self.open_ports(desired);
+            outcome = self.open_ports();
         }
+        let here = desired.containers.iter().flat_map(|container| &container.attachments);
+        let here: BTreeSet<IpAddr> = here.map(|attachment| attachment.address.into()).collect();
+        self.has_remote_backends = self.backend_addresses.iter().any(|one| !here.contains(one));
         (outcome, self.publish_config())
     }
 
     /// Returns the open ports that have no backends.
-    pub(crate) fn idle_ports(&self) -> BTreeSet<HostPort> {
-        let has_backends = |listen_addr: &ListenAddr| {
-            self.ports.get(listen_addr).is_some_and(|backends| !backends.endpoints.is_empty())
-        };
-        let open = self.sockets.all().map(|(listen_addr, _)| listen_addr);
-        let idle = open.filter(|listen_addr| {
-            !self.gateways.contains(*listen_addr) && !has_backends(listen_addr)
-        });
-        idle.map(|listen_addr| listen_addr.port()).collect()
+    pub(crate) fn idle_ports(&self) -> OrdSet<HostPort> {
+        self.idle_ports.clone()
     }
 
-    fn update_dns(&mut self, desired: &Desired) {
-        self.gateways.clear();
+    fn open_gateways(&mut self, desired: &Desired) {
+        let before = std::mem::take(&mut self.gateways);
         self.dns_fallback_ports.clear();
         let mut findings = Vec::new();
         for gateway in desired.networks.iter().flat_map(|one| one.gateways().map(|own| own.addr()))
@@ -229,7 +252,7 @@ impl Proxy {
             }
         }
         shoal_findings::set("dns-sockets", findings);
-        self.names = encoded(&dns::DnsConfig::from_desired(desired, &self.setup.resolv_conf));
+        self.sockets.unsettled.extend(before.symmetric_difference(&self.gateways));
     }
 
     /// Returns the gateways that do not use the default DNS port, each with its fallback port, if
@@ -269,46 +292,64 @@ impl Proxy {
 
     /// Closes unused sockets and returns whether there were any.
     fn close_unused(&mut self) -> bool {
-        let Self { sockets, claims, ports, gateways, is_configured, .. } = self;
+        let Self { sockets, claims, ports, gateways, desired, .. } = self;
         let claimed: BTreeSet<&ListenAddr> = claims.values().flat_map(Claim::sockets).collect();
         let is_used = |listen_addr: &ListenAddr| {
             ports.contains_key(listen_addr)
                 || gateways.contains(listen_addr)
                 || claimed.contains(listen_addr)
         };
-        *is_configured && sockets.retain(is_used)
+        desired.is_some() && sockets.retain(is_used)
     }
 
-    fn publish_config(&self) -> Acknowledgement {
-        if self.is_configured {
-            let role = |listen_addr: &ListenAddr| match self.gateways.contains(listen_addr) {
-                true => Role::Dns,
-                false => Role::Port(self.ports.get(listen_addr).cloned().unwrap_or_default()),
-            };
-            let sockets = self.sockets.all();
+    /// Updates `listeners` and `idle_ports` for the unsettled sockets.
+    fn assign_roles(&mut self) {
+        for listen_addr in std::mem::take(&mut self.sockets.unsettled) {
+            let socket = self.sockets.get(&listen_addr).cloned();
+            let listener = socket.map(|socket| match self.ports.get(&listen_addr) {
+                _ if self.gateways.contains(&listen_addr) => (socket, Role::Dns),
+                Some(backends) => (socket, Role::Port(Arc::clone(backends))),
+                None => {
+                    // At most a claim keeps this socket open.
+                    self.sockets.unsettled.insert(listen_addr);
+                    (socket, Role::Port(Arc::default()))
+                }
+            });
+            let is_idle = matches!(&listener, Some((_, Role::Port(to))) if to.endpoints.is_empty());
+            match (self.idle_ports.contains(&listen_addr.port()), is_idle) {
+                (false, true) => _ = self.idle_ports.insert(listen_addr.port()),
+                (true, false) => _ = self.idle_ports.remove(&listen_addr.port()),
+                _ => {}
+            }
+            set_entry(&mut self.listeners, &listen_addr, listener);
+        }
+    }
+
+    /// Hands a snapshot to the supervisor, which sends the proxy what has changed.
+    fn publish_config(&mut self) -> Acknowledgement {
+        if let Some(desired) = self.desired.clone() {
+            self.assign_roles();
             let dns_clients = self.dns_clients.values().map(|(addresses, sockets)| DnsClient {
                 addresses: addresses.clone(),
                 sockets: sockets.0.iter().map(Socket::id).collect(),
             });
-            let listeners = encoded(&Listeners {
-                sockets: sockets
-                    .map(|(listen_addr, socket)| (socket.id(), role(listen_addr)))
-                    .collect(),
+            let settings = Settings {
                 has_remote_backends: self.has_remote_backends,
                 devices: self.setup.veth_prefix.clone(),
                 dns_clients: dns_clients.collect(),
-            });
+            };
             self.config.send_if_modified(|config| {
-                let is_new = config.names != self.names || config.listeners != listeners;
+                let is_new = !Arc::ptr_eq(&config.desired, &desired)
+                    || config.listeners != self.listeners
+                    || config.settings != settings;
                 if is_new {
-                    let sockets = self.sockets.all().map(|(_, socket)| socket.clone());
-                    let upstream = self.dns_clients.values().flat_map(|(_, own)| own.0.clone());
-                    let (generation, names) = (config.generation + 1, Arc::clone(&self.names));
+                    let upstream = self.dns_clients.values().flat_map(|(_, own)| &own.0);
                     *config = Arc::new(Config {
-                        generation,
-                        names,
-                        listeners,
-                        sockets: sockets.chain(upstream).collect(),
+                        generation: config.generation + 1,
+                        desired,
+                        listeners: self.listeners.clone(),
+                        upstream: upstream.map(|socket| (socket.id(), socket.clone())).collect(),
+                        settings,
                     });
                 }
                 is_new

@@ -168,7 +168,7 @@ pub struct Service {
 }
 
 /// The connections to a service that a task may receive.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exposure {
     /// Connections to the service's names and published ports.
     #[default]
@@ -180,7 +180,7 @@ pub enum Exposure {
 }
 
 /// A task of a service.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Task ID.
     pub task: String,
@@ -294,7 +294,7 @@ impl PublishedPort {
 }
 
 /// A container's attachment to a network.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// Network ID.
     pub network: NetworkId,
@@ -305,7 +305,7 @@ pub struct Attachment {
 }
 
 /// A container and its network attachments.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Container {
     /// Container ID.
     pub id: String,

@@ -1,11 +1,11 @@
 //! The holders of a node's ports. Each combination of protocol, address and port has one holder.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use shoal_proto::net::port::addresses_overlap;
 
-use crate::model::desired::{PortMode, Protocol, PublishedPort};
+use crate::model::desired::{PortMode, PublishedPort};
+use crate::model::port_index::{PortIndex, Ports};
 use crate::model::port_range::PortRange;
 
 /// The party that holds or requests a port. Host processes are not listed, because only a failed
@@ -64,10 +64,7 @@ pub(crate) struct Holding {
 
 /// A set of holdings, indexed by port.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Holdings {
-    singles: BTreeMap<(Protocol, u16), Vec<Holding>>,
-    ranges: Vec<Holding>,
-}
+pub(crate) struct Holdings(PortIndex<Holding>);
 
 /// Parts of a requested range that are unavailable, each with its holding. `None` means that the
 /// requester already forwards the ports.
@@ -75,22 +72,19 @@ pub(crate) type Obstacles = Vec<(PortRange, Option<Holding>)>;
 
 impl Holdings {
     pub(crate) fn insert(&mut self, holder: &PortHolder, port: &PublishedPort) {
-        let holding = Holding { holder: holder.clone(), port: port.clone() };
-        match port.host_range().is_single() {
-            true => self.singles.entry((port.protocol, port.published)).or_default().push(holding),
-            false => self.ranges.push(holding),
+        self.0.insert(port.index_key(), Holding { holder: holder.clone(), port: port.clone() });
+    }
+
+    /// Moves the holdings that have any of `ports` to `other`.
+    pub(crate) fn move_to(&mut self, other: &mut Self, ports: Ports) {
+        for held in self.0.take_overlapping(ports) {
+            other.0.insert(held.port.index_key(), held);
         }
     }
 
     fn overlapping<'a>(&'a self, port: &'a PublishedPort) -> impl Iterator<Item = &'a Holding> {
-        let ports = port.host_range();
-        let singles =
-            self.singles.range((port.protocol, ports.first)..=(port.protocol, ports.last));
-        singles.flat_map(|(_, holdings)| holdings).chain(&self.ranges).filter(move |held| {
-            held.port.protocol == port.protocol
-                && held.port.host_range().overlaps(ports)
-                && addresses_overlap(held.port.host_ip, port.host_ip)
-        })
+        let all = self.0.overlapping(port.index_key());
+        all.filter(move |held| addresses_overlap(held.port.host_ip, port.host_ip))
     }
 
     /// Returns the holdings that keep `port` from `holder`.
@@ -151,6 +145,7 @@ impl Holdings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::desired::Protocol;
     use crate::model::port_range::PortSpan;
 
     const ADDRESSES: [&str; 7] = ["", "0.0.0.0", "::", "127.0.0.1", "::1", "192.0.2.1", "fd00::1"];

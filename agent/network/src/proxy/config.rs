@@ -8,26 +8,78 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::published_ports::Backends;
-use super::sockets::{Socket, SocketId};
+use super::sockets::{ListenAddr, Socket, SocketId};
+use crate::model::collections::{OrdMap, map_changes};
+use crate::model::desired::Desired;
 
-/// The complete proxy configuration.
+/// A snapshot of the complete proxy configuration.
 #[derive(Default)]
 pub(super) struct Config {
     /// Generation number, incremented on each change. 0 before the first configuration.
     pub(super) generation: u64,
-    /// [`crate::proxy::dns::Dns`], encoded.
-    pub(super) names: Arc<[u8]>,
-    /// [`Listeners`], encoded.
-    pub(super) listeners: Arc<[u8]>,
-    pub(super) sockets: Vec<Socket>,
+    /// The source of the DNS records.
+    pub(super) desired: Arc<Desired>,
+    pub(super) listeners: OrdMap<ListenAddr, (Socket, Role)>,
+    /// The sockets of [`Settings::dns_clients`].
+    pub(super) upstream: BTreeMap<SocketId, Socket>,
+    pub(super) settings: Settings,
 }
 
-/// Configuration of the proxy's listeners.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+impl Config {
+    /// Returns the update for a proxy that has applied `sent`, and the sockets to pass before it.
+    /// Returns `None` if there is nothing to send.
+    pub(super) fn listeners_since(
+        &self,
+        sent: Option<&Self>,
+    ) -> Option<(ListenerUpdate, Vec<Socket>)> {
+        let mut update = ListenerUpdate {
+            is_complete: sent.is_none(),
+            settings: self.settings.clone(),
+            ..ListenerUpdate::default()
+        };
+        let empty = Self::default();
+        let sent = sent.unwrap_or(&empty);
+        let upstream = self.upstream.values().filter(|one| !sent.upstream.contains_key(&one.id()));
+        let mut sockets: Vec<Socket> = upstream.cloned().collect();
+        for (_, old, new) in map_changes(&sent.listeners, &self.listeners) {
+            let [old_socket, new_socket] = [old, new].map(|one| one.map(|(socket, _)| socket));
+            if old_socket != new_socket {
+                update.closed.extend(old_socket.map(Socket::id));
+                sockets.extend(new_socket.cloned());
+            }
+            match new {
+                Some((socket, Role::Dns)) => update.gateways.push(socket.id()),
+                Some((socket, Role::Port(to))) => {
+                    update.ports.push((socket.id(), Backends::clone(to)))
+                }
+                None => {}
+            }
+        }
+        let is_new = update.is_complete
+            || sent.listeners != self.listeners
+            || sent.settings != self.settings;
+        is_new.then_some((update, sockets))
+    }
+}
+
+/// Changes to the proxy's listeners.
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Listeners {
-    /// The role of each listening socket.
-    pub(super) sockets: BTreeMap<SocketId, Role>,
+pub(super) struct ListenerUpdate {
+    /// Whether all sockets that are not listed must be closed.
+    pub(super) is_complete: bool,
+    pub(super) closed: Vec<SocketId>,
+    /// New DNS sockets.
+    pub(super) gateways: Vec<SocketId>,
+    /// Published ports that are new or have new backends.
+    pub(super) ports: Vec<(SocketId, Backends)>,
+    pub(super) settings: Settings,
+}
+
+/// The part of the configuration that does not grow with the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Settings {
     /// Whether any port forwards to a container on another node.
     pub(super) has_remote_backends: bool,
     /// Name prefix of the local containers' veth interfaces.
@@ -37,7 +89,7 @@ pub(super) struct Listeners {
 }
 
 /// A container's addresses and the sockets in its namespace. Without sockets, its queries fail.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DnsClient {
     pub(super) addresses: Vec<IpAddr>,
@@ -45,37 +97,12 @@ pub(super) struct DnsClient {
 }
 
 /// The purpose of a listening socket.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Role {
     Dns,
-    Port(Backends),
+    Port(Arc<Backends>),
 }
 
-pub(super) fn encoded(value: &impl Serialize) -> Arc<[u8]> {
-    serde_json::to_vec(value).expect("the proxy configuration is serializable as JSON").into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn round_trips_and_rejects_unknown_fields() {
-        let backends = Backends {
-            endpoints: vec!["10.0.0.2:80".parse().unwrap()],
-            sticky: true,
-            proxy_protocol: false,
-        };
-        let listeners = Listeners {
-            sockets: BTreeMap::from([(7, Role::Dns), (u64::MAX, Role::Port(backends))]),
-            has_remote_backends: true,
-            devices: "sh00".to_owned(),
-            dns_clients: Vec::new(),
-        };
-        assert_eq!(serde_json::from_slice::<Listeners>(&encoded(&listeners)).unwrap(), listeners);
-        let text =
-            r#"{"sockets":{},"has_remote_backends":false,"devices":"","dns_clients":[],"more":1}"#;
-        assert!(serde_json::from_str::<Listeners>(text).is_err());
-    }
+pub(super) fn encoded(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("the proxy configuration is serializable as JSON")
 }

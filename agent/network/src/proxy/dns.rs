@@ -25,13 +25,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::net::sockopt::socket_type;
 use rustix::net::{SendFlags, SocketType, sendto};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::model::desired::Desired;
@@ -44,7 +43,7 @@ use rate_limit::RateLimiter;
 use recv_batch::RecvBatch;
 pub(crate) use socket_pool::{PoolsByClient, SocketPool};
 use worker_thread::WorkerThread;
-use zone::Zones;
+use zone::{ZoneUpdate, Zones};
 
 /// Time after which a TCP client that is idle or not reading responses is disconnected (RFC 7766,
 /// section 6.2.3).
@@ -61,31 +60,48 @@ const MAX_FDS: usize = 4096;
 const CLIENT_SHARE_DIVISOR: usize = 8;
 
 /// DNS records and upstream configuration.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct DnsConfig {
+#[derive(Debug, Default)]
+struct DnsConfig {
     zones: Zones,
     /// Path to the host's resolv.conf.
     resolv_conf: PathBuf,
 }
 
-impl DnsConfig {
-    pub(crate) fn from_desired(desired: &Desired, resolv_conf: &Path) -> Self {
-        Self { zones: Zones::from_desired(desired), resolv_conf: resolv_conf.to_owned() }
+/// Changes to the DNS records and upstream configuration.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DnsUpdate {
+    /// Whether `zones` replaces all records.
+    is_complete: bool,
+    zones: ZoneUpdate,
+    resolv_conf: PathBuf,
+}
+
+impl DnsUpdate {
+    /// Returns the update for a server that has the records of `before`, or `None` if it needs none.
+    /// Without `before`, the update is complete.
+    pub(crate) fn between(
+        before: Option<&Desired>,
+        now: &Desired,
+        resolv_conf: &Path,
+    ) -> Option<Self> {
+        let zones = ZoneUpdate::between(before.unwrap_or(&Desired::default()), now);
+        let (is_complete, resolv_conf) = (before.is_none(), resolv_conf.to_owned());
+        (is_complete || !zones.is_empty()).then_some(Self { is_complete, zones, resolv_conf })
     }
 }
 
 /// The node's DNS server.
 pub(crate) struct Dns {
     thread: WorkerThread,
-    names: watch::Sender<Arc<DnsConfig>>,
     source: ServerState,
 }
 
 /// State shared by all DNS listeners.
 #[derive(Clone)]
 struct ServerState {
-    names: watch::Receiver<Arc<DnsConfig>>,
+    /// Locked for one query or one update at a time.
+    names: Arc<RwLock<DnsConfig>>,
     forwarder: Arc<Forwarder>,
     pools: Arc<Mutex<PoolsByClient>>,
     fd_quota: Arc<FdQuota<IpAddr>>,
@@ -96,21 +112,25 @@ struct ServerState {
 }
 
 impl ServerState {
-    fn new(names: watch::Receiver<Arc<DnsConfig>>, fd_quota: FdQuota<IpAddr>) -> Self {
+    fn new(names: DnsConfig, fd_quota: FdQuota<IpAddr>) -> Self {
+        let names = Arc::new(RwLock::new(names));
         let (forwarder, pools, limiter, queries, counters) = Default::default();
         Self { names, forwarder, pools, fd_quota: Arc::new(fd_quota), limiter, queries, counters }
+    }
+
+    fn answer(&self, client: SocketAddr, query: &[u8], datagram: bool) -> Answer {
+        answer::answer(&self.names.read().zones, client.ip(), query, datagram)
     }
 
     /// Receives and handles one batch of queries. Returns whether more may be pending.
     fn handle_batch(&self, socket: &Arc<UdpSocket>) -> io::Result<bool> {
         let mut queries = locked(&self.queries);
         let has_more = queries.receive(socket)?;
-        let names = self.names.borrow().clone();
         let (mut limiter, now) = (locked(&self.limiter), Instant::now());
         for (query, client) in queries.iter() {
             if !limiter.admits(client.ip(), now) {
                 increment(&self.counters.rate_limited);
-            } else if let Some(response) = answer_datagram(socket, query, client, self, &names) {
+            } else if let Some(response) = answer_datagram(socket, query, client, self) {
                 send_response(socket, client, &response);
             }
         }
@@ -129,16 +149,22 @@ impl Dns {
     ///
     /// Returns an error if the thread cannot be started.
     pub(crate) fn new() -> io::Result<Self> {
-        let (names, receiver) = watch::channel(Arc::default());
         let fd_quota = MAX_FDS.min(fd_quota::raise_fd_limit() / FD_LIMIT_DIVISOR);
-        let source = ServerState::new(receiver, FdQuota::new(fd_quota, CLIENT_SHARE_DIVISOR));
-        Ok(Self { thread: WorkerThread::start()?, names, source })
+        let source =
+            ServerState::new(DnsConfig::default(), FdQuota::new(fd_quota, CLIENT_SHARE_DIVISOR));
+        Ok(Self { thread: WorkerThread::start()?, source })
     }
 
-    /// Replaces the DNS records and upstream configuration.
-    pub(crate) fn update(&self, mut names: DnsConfig) {
-        names.zones.inherit_removed_names(&self.names.borrow().zones);
-        self.names.send_replace(Arc::new(names));
+    /// Applies an update atomically.
+    pub(crate) fn update(&self, DnsUpdate { is_complete, zones, resolv_conf }: DnsUpdate) {
+        let names = &self.source.names;
+        if !is_complete {
+            names.write().zones.apply(zones);
+            return;
+        }
+        // Queries are answered while the new zones are built and the old ones are freed.
+        let zones = names.read().zones.replacement(zones);
+        let _old = std::mem::replace(&mut *names.write(), DnsConfig { zones, resolv_conf });
     }
 
     /// Replaces the clients whose upstream queries are sent from their own network namespace.
@@ -196,9 +222,8 @@ fn answer_datagram(
     query: &[u8],
     client: SocketAddr,
     source: &ServerState,
-    names: &Arc<DnsConfig>,
 ) -> Option<Vec<u8>> {
-    match answer::answer(&names.zones, client.ip(), query, true) {
+    match source.answer(client, query, true) {
         Answer::Response(response) => {
             increment(&source.counters.local);
             Some(response)
@@ -209,11 +234,11 @@ fn answer_datagram(
                 increment(&source.counters.rate_limited);
                 return answer::server_failure(query);
             };
-            let (source, names, socket) = (source.clone(), Arc::clone(names), Arc::clone(socket));
+            let (source, socket) = (source.clone(), Arc::clone(socket));
             let query = query.to_vec();
             tokio::spawn(async move {
                 let _permit = own;
-                if let Some(response) = forward(&source, &names, client, &query, true).await {
+                if let Some(response) = forward(&source, client, &query, true).await {
                     send_response(&socket, client, &response);
                 }
             });
@@ -273,13 +298,12 @@ async fn serve_stream(
 
 /// Returns the response to a TCP query, or `None` if the message is not a query.
 async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
-    let names = source.names.borrow().clone();
-    match answer::answer(&names.zones, client.ip(), query, false) {
+    match source.answer(client, query, false) {
         Answer::Response(response) => {
             increment(&source.counters.local);
             Some(response)
         }
-        Answer::Forward => forward(source, &names, client, query, false).await,
+        Answer::Forward => forward(source, client, query, false).await,
         Answer::Ignore => None,
     }
 }
@@ -287,19 +311,22 @@ async fn respond(source: &ServerState, client: SocketAddr, query: &[u8]) -> Opti
 /// Forwards a query to the client's configured resolvers, or to the host's by default.
 async fn forward(
     source: &ServerState,
-    names: &DnsConfig,
     client: SocketAddr,
     query: &[u8],
     datagram: bool,
 ) -> Option<Vec<u8>> {
-    // For a client without external connectivity, this returns only internal resolvers.
-    let own = names.zones.resolvers(client.ip());
-    if own.is_empty() && !names.zones.has_external_access(client.ip()) {
-        increment(&source.counters.local);
-        return answer::no_such_name(query);
-    }
-    let servers = match own {
-        [] => source.forwarder.host_servers(&names.resolv_conf),
+    let (own, resolv_conf) = {
+        let names = source.names.read();
+        // For a client without external connectivity, this returns only internal resolvers.
+        let own = names.zones.resolvers(client.ip());
+        if own.is_empty() && !names.zones.has_external_access(client.ip()) {
+            increment(&source.counters.local);
+            return answer::no_such_name(query);
+        }
+        (own.to_vec(), names.resolv_conf.clone())
+    };
+    let servers = match own.as_slice() {
+        [] => source.forwarder.host_servers(&resolv_conf),
         own => own.iter().map(|address| (*address, 53).into()).collect(),
     };
     let client = client.ip().to_canonical();
@@ -324,8 +351,7 @@ mod tests {
     }
 
     fn source(names: DnsConfig) -> ServerState {
-        let (_, receiver) = watch::channel(Arc::new(names));
-        ServerState::new(receiver, FdQuota::new(20, 2))
+        ServerState::new(names, FdQuota::new(20, 2))
     }
 
     #[tokio::test]
@@ -383,7 +409,7 @@ mod tests {
         let desired = Desired { networks: vec![loopback], ..Desired::default() };
         let served = tokio::spawn(serve_udp(
             socket,
-            source(DnsConfig::from_desired(&desired, &resolv_conf)),
+            source(DnsConfig { zones: Zones::from_desired(&desired), resolv_conf }),
         ));
 
         let wait = Duration::from_secs(1);

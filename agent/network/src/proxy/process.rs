@@ -1,9 +1,9 @@
 //! The proxy process. It keeps serving its last configuration while the agent is stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener as StdUnixListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::config::{DnsClient, Listeners, Role};
-use super::published_ports::PublishedPorts;
+use super::config::{DnsClient, ListenerUpdate, Settings};
+use super::published_ports::{PublishedPorts, SharedSocket};
 use super::sockets::{SocketId, id};
 use super::{GET_COUNTERS, PROFILE, SET_DNS, SET_LISTENERS};
 use crate::proxy::dns::{Dns, PoolsByClient, SocketPool};
@@ -72,8 +72,8 @@ struct Server {
 }
 
 struct ActiveListener {
-    /// A duplicate of the socket, for handover to the next process.
-    socket: OwnedFd,
+    /// The socket, for handover to the next process.
+    socket: SharedSocket,
     is_port: bool,
     task: JoinHandle<()>,
 }
@@ -103,7 +103,7 @@ impl Server {
                 }
                 (HAND_OVER, _) => {
                     for listening in self.listening.values() {
-                        protocol::send_socket(agent, &listening.socket).await?;
+                        protocol::send_socket(agent, listening.socket.as_fd()).await?;
                     }
                 }
                 (SET_DNS, _) => self.dns.update(serde_json::from_slice(&frame.payload)?),
@@ -124,27 +124,30 @@ impl Server {
         }
     }
 
-    /// Starts serving the configured sockets and closes all others.
-    async fn listen(&mut self, listeners: Listeners) -> io::Result<()> {
-        let Listeners { sockets, has_remote_backends, devices, dns_clients } = listeners;
+    /// Closes the removed sockets, replaces backends and starts serving the new sockets.
+    async fn listen(&mut self, update: ListenerUpdate) -> io::Result<()> {
+        let ListenerUpdate { is_complete, mut closed, gateways, ports, settings } = update;
+        let Settings { has_remote_backends, devices, dns_clients } = settings;
         self.set_dns_clients(dns_clients)?;
         (self.has_remote_backends, self.devices) = (has_remote_backends, devices);
-        self.close_others(&sockets).await;
-        let backends = |(id, role): (&SocketId, &Role)| match role {
-            Role::Dns => None,
-            Role::Port(backends) => Some((*id, Arc::new(backends.clone()))),
-        };
-        self.ports.set_targets(sockets.iter().filter_map(backends).collect());
-        for (id, role) in sockets {
+        if is_complete {
+            let listed: BTreeSet<_> = ports.iter().map(|(id, _)| id).chain(&gateways).collect();
+            closed.extend(self.listening.keys().filter(|id| !listed.contains(id)));
+        }
+        for id in closed {
+            self.close(id).await;
+        }
+        let ports = ports.into_iter().map(|(id, backends)| (id, Some(backends)));
+        for (id, backends) in gateways.into_iter().map(|id| (id, None)).chain(ports) {
+            let targets = backends.map(|backends| self.ports.set_backends(id, backends));
             if self.listening.contains_key(&id) {
                 continue;
             }
             let socket = self.unassigned.remove(&id).ok_or(io::ErrorKind::InvalidData)?;
-            let own = socket.try_clone()?;
-            let is_port = role != Role::Dns;
-            let task = match is_port {
-                true => self.ports.serve(id, own)?,
-                false => self.dns.serve(own)?,
+            let is_port = targets.is_some();
+            let (socket, task) = match targets {
+                Some(targets) => self.ports.serve(id, socket, targets)?,
+                None => (Arc::new(socket.try_clone()?) as SharedSocket, self.dns.serve(socket)?),
             };
             self.listening.insert(id, ActiveListener { socket, is_port, task });
         }
@@ -171,12 +174,9 @@ impl Server {
         Ok(())
     }
 
-    async fn close_others(&mut self, sockets: &BTreeMap<SocketId, Role>) {
-        for (id, listening) in std::mem::take(&mut self.listening) {
-            if sockets.contains_key(&id) {
-                self.listening.insert(id, listening);
-                continue;
-            }
+    async fn close(&mut self, id: SocketId) {
+        self.ports.remove(id);
+        if let Some(listening) = self.listening.remove(&id) {
             listening.task.abort();
             // The port must be free before the agent gets the acknowledgement.
             let _ = listening.task.await;
@@ -253,9 +253,33 @@ mod tests {
     async fn listen(agent: &mut UnixStream, socket: &OwnedFd, to: SocketAddr) {
         protocol::send_socket(agent, socket).await.unwrap();
         let backends = Backends { endpoints: vec![to], ..Backends::default() };
-        let sockets = BTreeMap::from([(id(socket).unwrap(), Role::Port(backends))]);
-        request(agent, SET_LISTENERS, &encoded(&Listeners { sockets, ..Listeners::default() }))
+        let ports = vec![(id(socket).unwrap(), backends)];
+        request(agent, SET_LISTENERS, &encoded(&ListenerUpdate { ports, ..Default::default() }))
             .await;
+    }
+
+    #[tokio::test]
+    async fn update_leaves_other_ports_alone() {
+        let bind = || tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+        let (old, new) = (bind().await.unwrap(), bind().await.unwrap());
+        let (mut agent, served, _dir) = start().await;
+        let mut open = Vec::new();
+        for _ in 0..3 {
+            let listener = bind().await.unwrap().into_std().unwrap();
+            open.push((id(&listener).unwrap(), listener.local_addr().unwrap()));
+            listen(&mut agent, &listener.into(), old.local_addr().unwrap()).await;
+        }
+        let backends =
+            Backends { endpoints: vec![new.local_addr().unwrap()], ..Backends::default() };
+        let (closed, ports) = (vec![open[0].0], vec![(open[1].0, backends)]);
+        let update = ListenerUpdate { closed, ports, ..Default::default() };
+        request(&mut agent, SET_LISTENERS, &encoded(&update)).await;
+        assert_eq!(request(&mut agent, HAND_OVER, &[]).await.len(), 2);
+        for (address, backend) in [(open[1].1, new), (open[2].1, old)] {
+            let _client = TcpStream::connect(address).unwrap();
+            timeout(Duration::from_secs(20), backend.accept()).await.unwrap().unwrap();
+        }
+        served.abort();
     }
 
     #[tokio::test]
@@ -292,7 +316,8 @@ mod tests {
 
         // The socket is closed by the time of the response.
         drop(sockets);
-        request(&mut next_agent, SET_LISTENERS, &encoded(&Listeners::default())).await;
+        let none = ListenerUpdate { is_complete: true, ..Default::default() };
+        request(&mut next_agent, SET_LISTENERS, &encoded(&none)).await;
         assert!(TcpStream::connect(address).is_err());
         next.abort();
     }

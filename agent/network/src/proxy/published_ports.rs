@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::net::SocketType;
@@ -19,8 +19,11 @@ use super::{tcp, udp};
 use crate::model::session_affinity;
 use crate::proxy::fd_quota::{self, FdQuota};
 
-/// Backends of each listening socket.
-pub(super) type Targets = BTreeMap<SocketId, Arc<Backends>>;
+/// The current backends of a listening socket. The channel closes when the port is removed.
+pub(super) type Targets = watch::Receiver<Arc<Backends>>;
+
+/// A socket that a task is serving.
+pub(super) type SharedSocket = Arc<dyn AsFd + Send + Sync>;
 
 /// Published ports may use the process's file descriptor limit divided by this value.
 const FD_LIMIT_DIVISOR: usize = 2;
@@ -34,7 +37,7 @@ pub(super) type PortPermit = fd_quota::FdPermit<SocketId>;
 #[derive(Clone)]
 pub(super) struct PortQuota {
     share: Arc<FdQuota<SocketId>>,
-    pub(super) key: SocketId,
+    key: SocketId,
 }
 
 impl PortQuota {
@@ -49,7 +52,7 @@ impl PortQuota {
 }
 
 /// The backends of a published port.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Backends {
     pub(super) endpoints: Vec<SocketAddr>,
@@ -78,7 +81,7 @@ impl Backends {
 
 /// State shared by all published ports.
 pub(super) struct PublishedPorts {
-    targets: watch::Sender<Targets>,
+    targets: BTreeMap<SocketId, watch::Sender<Arc<Backends>>>,
     files: Arc<FdQuota<SocketId>>,
     draining: watch::Sender<bool>,
 }
@@ -91,35 +94,49 @@ pub(super) async fn wait_for_drain(draining: &mut watch::Receiver<bool>) {
 
 impl PublishedPorts {
     pub(super) fn new() -> Self {
-        let (targets, _) = watch::channel(Targets::new());
         let (draining, _) = watch::channel(false);
         let files = Arc::new(FdQuota::new(
             fd_quota::raise_fd_limit() / FD_LIMIT_DIVISOR,
             PORT_SHARE_DIVISOR,
         ));
-        Self { targets, files, draining }
+        Self { targets: BTreeMap::new(), files, draining }
     }
 
-    /// Replaces the backends used for new connections.
-    pub(super) fn set_targets(&self, targets: Targets) {
-        self.targets.send_replace(targets);
+    /// Sets the backends that a port uses for new connections.
+    pub(super) fn set_backends(&mut self, id: SocketId, backends: Backends) -> Targets {
+        let targets = self.targets.entry(id).or_default();
+        targets.send_replace(Arc::new(backends));
+        targets.subscribe()
     }
 
-    pub(super) fn serve(&self, id: SocketId, socket: OwnedFd) -> io::Result<JoinHandle<()>> {
-        let targets = self.targets.subscribe();
+    pub(super) fn remove(&mut self, id: SocketId) {
+        self.targets.remove(&id);
+    }
+
+    /// Spawns a task that serves a port. The socket is shared rather than duplicated, so that each
+    /// port needs one file descriptor.
+    pub(super) fn serve(
+        &self,
+        id: SocketId,
+        socket: OwnedFd,
+        targets: Targets,
+    ) -> io::Result<(SharedSocket, JoinHandle<()>)> {
         let mut draining = self.draining.subscribe();
         let files = PortQuota { share: Arc::clone(&self.files), key: id };
         if socket_type(&socket)? != SocketType::STREAM {
-            let socket = DatagramSocket::new(socket.into())?;
-            return Ok(tokio::spawn(udp::serve(socket, targets, files, draining)));
+            let socket = Arc::new(DatagramSocket::new(socket.into())?);
+            let shared: SharedSocket = socket.clone();
+            return Ok((shared, tokio::spawn(udp::serve(socket, targets, files, draining))));
         }
-        let listener = TcpListener::from_std(socket.into())?;
-        Ok(tokio::spawn(async move {
+        let listener = Arc::new(TcpListener::from_std(socket.into())?);
+        let shared: SharedSocket = listener.clone();
+        let task = tokio::spawn(async move {
             tokio::select! {
                 () = tcp::serve(listener, targets, files) => {}
                 () = wait_for_drain(&mut draining) => {}
             }
-        }))
+        });
+        Ok((shared, task))
     }
 
     /// Stops accepting new clients. Existing connections continue.

@@ -3,7 +3,7 @@
 
 mod dns_queues;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -63,6 +63,14 @@ impl Socket {
     }
 }
 
+impl PartialEq for Socket {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Eq for Socket {}
+
 impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
@@ -91,11 +99,13 @@ impl ListenAddr {
             && addresses_overlap(address, port.host_ip)
     }
 
-    /// Returns whether the socket listens on all addresses of `port`, which must be a single port.
-    pub(super) fn covers(self, port: &PublishedPort) -> bool {
-        let own = self.address.ip();
-        let has = |ip: IpAddr| own.is_unspecified() && own.is_ipv4() == ip.is_ipv4();
-        self.overlaps(port) && (self.is_dual || port.host_ip.is_some_and(has))
+    /// Returns the wildcard sockets that would listen on all addresses of `port`, which must be a
+    /// single port.
+    pub(super) fn covering(port: &PublishedPort) -> impl Iterator<Item = Self> + use<> {
+        let v4 = Self::new(port.protocol, (Ipv4Addr::UNSPECIFIED, port.published));
+        let v6 = Self::new(port.protocol, (Ipv6Addr::UNSPECIFIED, port.published));
+        let of_family = port.host_ip.map(|ip| if ip.is_ipv4() { v4 } else { v6 });
+        of_family.into_iter().chain([Self { is_dual: true, ..v6 }])
     }
 
     /// Returns the protocol, port and host address.
@@ -167,7 +177,11 @@ pub(super) fn is_in_use(protocol: Protocol, address: Option<IpAddr>, port: u16) 
 
 /// All open listening sockets.
 #[derive(Default)]
-pub(super) struct Sockets(BTreeMap<ListenAddr, Socket>);
+pub(super) struct Sockets {
+    open: BTreeMap<ListenAddr, Socket>,
+    /// Addresses whose sockets may be unused, or may differ from the published configuration.
+    pub(super) unsettled: BTreeSet<ListenAddr>,
+}
 
 impl Sockets {
     /// Adopts the sockets handed over by a previous agent's proxy. Unrecognized descriptors are
@@ -180,24 +194,35 @@ impl Sockets {
             while sockets.has(&listen_addr) {
                 listen_addr.queue += 1;
             }
-            sockets.0.insert(listen_addr, socket);
+            sockets.insert(listen_addr, socket);
         }
         sockets
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&ListenAddr, &Socket)> {
-        self.0.iter()
+        self.open.iter()
     }
 
     pub(super) fn has(&self, listen_addr: &ListenAddr) -> bool {
-        self.0.contains_key(listen_addr)
+        self.open.contains_key(listen_addr)
     }
 
-    /// Closes the sockets that `is_used` rejects. Returns whether any were closed.
+    pub(super) fn get(&self, listen_addr: &ListenAddr) -> Option<&Socket> {
+        self.open.get(listen_addr)
+    }
+
+    fn insert(&mut self, listen_addr: ListenAddr, socket: Socket) {
+        self.open.insert(listen_addr, socket);
+        self.unsettled.insert(listen_addr);
+    }
+
+    /// Closes the unsettled sockets that `is_used` rejects. Returns whether any were closed.
     pub(super) fn retain(&mut self, is_used: impl Fn(&ListenAddr) -> bool) -> bool {
-        let before = self.0.len();
-        self.0.retain(|listen_addr, _| is_used(listen_addr));
-        self.0.len() < before
+        let before = self.open.len();
+        for listen_addr in self.unsettled.iter().filter(|one| !is_used(one)) {
+            self.open.remove(listen_addr);
+        }
+        self.open.len() < before
     }
 
     /// Listens on `address`, or on all addresses if it is `None`. Reuses an existing socket.
@@ -252,7 +277,7 @@ impl Sockets {
         let first = ListenAddr::new(Protocol::Udp, (gateway, 0));
         let last =
             ListenAddr { queue: u8::MAX, ..ListenAddr::new(Protocol::Udp, (gateway, u16::MAX)) };
-        let mut candidates = self.0.range(first..=last).map(|(listen_addr, _)| listen_addr);
+        let mut candidates = self.open.range(first..=last).map(|(listen_addr, _)| listen_addr);
         // Only DNS uses several sockets per address.
         candidates
             .find(|listen_addr| listen_addr.queue > 0)
@@ -266,7 +291,7 @@ impl Sockets {
         let address = SocketAddr::try_from(getsockname(&stream)?)?;
         let queues = dns_queues::open(ListenAddr::new(Protocol::Udp, address))?;
         let all = ListenAddr::for_dns(address).zip(queues.into_iter().chain([stream]));
-        self.0.extend(all);
+        all.for_each(|(listen_addr, socket)| self.insert(listen_addr, socket));
         Ok(address.port())
     }
 
@@ -276,7 +301,7 @@ impl Sockets {
         listen: impl FnOnce() -> io::Result<Socket>,
     ) -> io::Result<()> {
         if !self.has(&listen_addr) {
-            self.0.insert(listen_addr, listen()?);
+            self.insert(listen_addr, listen()?);
         }
         Ok(())
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::config::Config;
-use super::dns::DnsCounters;
-use super::sockets::{self, Socket, SocketId};
+use super::config::{Config, encoded};
+use super::dns::{DnsCounters, DnsUpdate};
+use super::sockets::{self, SocketId};
 use super::{GET_COUNTERS, PROFILE, ProxyOptions, SET_DNS, SET_LISTENERS};
 
 /// A request for the DNS counters. It is dropped if no proxy is running.
@@ -21,14 +22,15 @@ pub(super) struct Supervisor {
     /// Generation of the last configuration that the proxy applied.
     done: watch::Sender<u64>,
     sent: SentConfig,
+    resolv_conf: PathBuf,
 }
 
 /// The configuration that the current process has received.
 #[derive(Default)]
 struct SentConfig {
-    sockets: BTreeSet<SocketId>,
-    names: Arc<[u8]>,
-    listeners: Arc<[u8]>,
+    /// Sockets that a previous agent passed. Used only for the first configuration.
+    inherited: BTreeSet<SocketId>,
+    config: Option<Arc<Config>>,
 }
 
 impl Supervisor {
@@ -44,9 +46,12 @@ impl Supervisor {
             shoal_proxy_process::Supervisor::adopt(PROFILE, program, dir).await?;
         let mut sent = SentConfig::default();
         if process.current().is_some() {
-            sent.sockets.extend(inherited.iter().flat_map(sockets::id));
+            sent.inherited.extend(inherited.iter().flat_map(sockets::id));
         }
-        Ok((Self { process, config, done, sent }, inherited))
+        Ok((
+            Self { process, config, done, sent, resolv_conf: setup.resolv_conf.clone() },
+            inherited,
+        ))
     }
 
     /// Supervises the proxy until the agent stops. The proxy keeps running afterwards.
@@ -69,8 +74,6 @@ impl Supervisor {
                 }
                 self.done.send_replace(config.generation);
             }
-            // Do not keep sockets open that the next configuration removes.
-            drop(config);
             tokio::select! {
                 changed = self.config.changed() => if changed.is_err() {
                     return;
@@ -100,28 +103,27 @@ impl Supervisor {
     }
 
     /// Sends the changed parts of `config` and waits until the proxy has applied them.
-    async fn apply(&mut self, config: &Config) -> io::Result<()> {
-        if config.sockets.is_empty() {
+    async fn apply(&mut self, config: &Arc<Config>) -> io::Result<()> {
+        if config.listeners.is_empty() && config.upstream.is_empty() {
             self.sent = SentConfig::default();
             self.process.drain_all().await;
             return Ok(());
         }
-        let (connection, sent) = (self.process.start()?, &mut self.sent);
-        for socket in &config.sockets {
-            if sent.sockets.insert(socket.id()) {
+        let (connection, sent) = (self.process.start()?, self.sent.config.as_deref());
+        // Send the DNS records first, so that clients of a new gateway are already known.
+        let before = sent.map(|sent| &*sent.desired);
+        if let Some(update) = DnsUpdate::between(before, &config.desired, &self.resolv_conf) {
+            connection.request(SET_DNS, &encoded(&update)).await?;
+        }
+        if let Some((update, mut sockets)) = config.listeners_since(sent) {
+            sockets.retain(|socket| !self.sent.inherited.contains(&socket.id()));
+            for socket in sockets {
                 connection.send_socket(socket.as_fd()).await?;
             }
+            connection.request(SET_LISTENERS, &encoded(&update)).await?;
         }
-        // Send the DNS records first, so that clients of a new gateway are already known.
-        if sent.names != config.names {
-            connection.request(SET_DNS, &config.names).await?;
-            sent.names = Arc::clone(&config.names);
-        }
-        if sent.listeners != config.listeners {
-            connection.request(SET_LISTENERS, &config.listeners).await?;
-            sent.listeners = Arc::clone(&config.listeners);
-            sent.sockets = config.sockets.iter().map(Socket::id).collect();
-        }
+        // This closes the agent's copies of the removed sockets.
+        self.sent = SentConfig { inherited: BTreeSet::new(), config: Some(Arc::clone(config)) };
         self.process.drain_outdated().await;
         Ok(())
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 use super::published_ports::{Backends, PortQuota, Targets};
 use super::{proxy_protocol, splice};
@@ -21,11 +20,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const KEEPALIVE_PROBES: u32 = 4;
 
-pub(super) async fn serve(
-    listener: TcpListener,
-    targets: watch::Receiver<Targets>,
-    files: PortQuota,
-) {
+pub(super) async fn serve(listener: Arc<TcpListener>, targets: Targets, files: PortQuota) {
     let mut counter: usize = 0;
     loop {
         let Ok(client) = listener.accept().await else {
@@ -35,7 +30,7 @@ pub(super) async fn serve(
         // One descriptor for the client and one for the backend. Over quota, close the connection.
         let Some(own) = files.take(2) else { continue };
         counter = counter.wrapping_add(1);
-        let backends = targets.borrow().get(&files.key).cloned().unwrap_or_default();
+        let backends = Arc::clone(&targets.borrow());
         let files = files.clone();
         tokio::spawn(async move {
             let _permit = own;
@@ -96,6 +91,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use tokio::io::AsyncReadExt;
+    use tokio::sync::watch;
 
     use super::*;
 
@@ -103,10 +99,9 @@ mod tests {
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap()
     }
 
-    fn targets_for(files: &PortQuota, endpoint: &TcpListener, proxy_protocol: bool) -> Targets {
+    fn targets_for(endpoint: &TcpListener, proxy_protocol: bool) -> Arc<Backends> {
         let endpoints = vec![endpoint.local_addr().unwrap()];
-        let backends = Backends { endpoints, sticky: false, proxy_protocol };
-        Targets::from([(files.key, backends.into())])
+        Arc::new(Backends { endpoints, sticky: false, proxy_protocol })
     }
 
     /// Counts the sockets with this local or remote port that have a keepalive timer (type 2 in
@@ -124,8 +119,8 @@ mod tests {
         let (endpoint, listener) = (listen().await, listen().await);
         let (own, to) = (listener.local_addr().unwrap(), endpoint.local_addr().unwrap());
         let files = PortQuota::with_capacity(100);
-        let (_targets, targets) = watch::channel(targets_for(&files, &endpoint, false));
-        let served = tokio::spawn(serve(listener, targets, files));
+        let (_targets, targets) = watch::channel(targets_for(&endpoint, false));
+        let served = tokio::spawn(serve(listener.into(), targets, files));
         let mut client = TcpStream::connect(own).await.unwrap();
         client.write_all(b"a").await.unwrap();
         let (mut server, _) = endpoint.accept().await.unwrap();
@@ -142,8 +137,8 @@ mod tests {
     async fn resets_client_without_backends() {
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
-        let (_targets, targets) = watch::channel(Targets::new());
-        let served = tokio::spawn(serve(listener, targets, PortQuota::with_capacity(100)));
+        let (_targets, targets) = watch::channel(Arc::default());
+        let served = tokio::spawn(serve(listener.into(), targets, PortQuota::with_capacity(100)));
         let mut client = TcpStream::connect(own).await.unwrap();
         let error = client.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
@@ -157,9 +152,9 @@ mod tests {
             let listener = listen().await;
             let own = listener.local_addr().unwrap();
             let files = PortQuota::with_capacity(100);
-            let targets = targets_for(&files, &endpoint, proxy_protocol);
+            let targets = targets_for(&endpoint, proxy_protocol);
             let (_targets, targets) = watch::channel(targets);
-            let served = tokio::spawn(serve(listener, targets, files));
+            let served = tokio::spawn(serve(listener.into(), targets, files));
 
             let mut client = TcpStream::connect(own).await.unwrap();
             client.write_all(b"hello").await.unwrap();
@@ -183,8 +178,8 @@ mod tests {
         let listener = listen().await;
         let own = listener.local_addr().unwrap();
         let files = PortQuota::with_capacity(4);
-        let (_targets, targets) = watch::channel(targets_for(&files, &endpoint, false));
-        let served = tokio::spawn(serve(listener, targets, files));
+        let (_targets, targets) = watch::channel(targets_for(&endpoint, false));
+        let served = tokio::spawn(serve(listener.into(), targets, files));
         let timeout = Duration::from_secs(10);
         // An idle connection releases the descriptors of its pipes.
         let enter = async || loop {

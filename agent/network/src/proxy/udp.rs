@@ -28,26 +28,31 @@ struct Flow {
 
 /// Serves a UDP port. Once draining starts, only replies are relayed, for a short grace period.
 pub(super) async fn serve(
-    socket: DatagramSocket,
-    targets: watch::Receiver<Targets>,
+    socket: Arc<DatagramSocket>,
+    targets: Targets,
     files: PortQuota,
     mut draining: watch::Receiver<bool>,
 ) {
-    let socket = Arc::new(socket);
     // A client may send from one port to several of the host's addresses.
     let mut flows: HashMap<(SocketAddr, LocalAddr), Flow> = HashMap::new();
     let mut counter: usize = 0;
-    let mut buffer = vec![0; 65_536];
+    let mut buffer = Vec::new();
     loop {
+        let receive = async {
+            // The firewall serves most ports, so most sockets never need a buffer.
+            socket.readable().await?;
+            buffer.resize(65_536, 0);
+            socket.receive(&mut buffer).await
+        };
         let received = tokio::select! {
-            received = socket.receive(&mut buffer) => received,
+            received = receive => received,
             () = wait_for_drain(&mut draining) => {
                 return tokio::time::sleep(DRAIN_TIMEOUT).await;
             }
         };
         let Ok((length, client, local)) = received else { continue };
         let packet = buffer[..length].to_vec();
-        let backends = targets.borrow().get(&files.key).cloned().unwrap_or_default();
+        let backends = Arc::clone(&targets.borrow());
         if let Some(flow) = flows.get(&(client, local))
             && !flow.packets.is_closed()
             && backends.contains(flow.target)
@@ -71,12 +76,11 @@ pub(super) async fn serve(
         // This also closes any previous flow to a removed backend.
         flows.insert((client, local), Flow { target, packets });
         let flow = relay(Arc::clone(&socket), (client, local), target, receiver);
-        let (mut targets, key) = (targets.clone(), files.key);
+        let mut targets = targets.clone();
         // Close the flow when the backend is removed, so that its address's next owner cannot
         // reply.
         let removed = async move {
-            let has_left = |all: &Targets| !all.get(&key).is_some_and(|one| one.contains(target));
-            drop(targets.wait_for(has_left).await);
+            drop(targets.wait_for(|now| !now.contains(target)).await);
             tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         tokio::spawn(async move {

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::sockets::is_in_use;
-use crate::model::desired::{Desired, HostPorts, PublishedPort};
+use crate::model::desired::{HostPorts, PublishedPort};
 
 /// For each range, the ports that another process has had bound since the range was published.
 #[derive(Default)]
 pub(super) struct UnboundRanges(BTreeMap<HostPorts, Vec<u16>>);
 
 impl UnboundRanges {
-    /// Drops the ranges that are no longer published.
-    pub(super) fn retain(&mut self, desired: &Desired) {
-        let ports = || desired.services.iter().flat_map(|service| &service.ports);
-        self.0.retain(|range, _| ports().any(|port| port.host_ports() == *range));
+    /// Drops a range that is no longer published.
+    pub(super) fn remove(&mut self, range: &HostPorts) {
+        self.0.remove(range);
     }
 
     /// Returns the ports of `range` that the firewall must leave to their owners. The first call

@@ -70,7 +70,8 @@ fn local_records(
     if kind == RecordType::PTR {
         let net =
             name.parse_arpa_name().ok().filter(|net| net.prefix_len() == net.max_prefix_len())?;
-        let labels = zones.name_of(client, net.addr())?.split('.').map(str::as_bytes);
+        let owner = zones.name_of(client, net.addr())?;
+        let labels = owner.split('.').map(str::as_bytes);
         return Some(Name::from_labels(labels).into_iter().map(PTR).map(RData::PTR).collect());
     }
     let addresses = zones.lookup(client, &zone_key(name)?)?;

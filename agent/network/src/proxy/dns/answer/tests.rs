@@ -3,6 +3,8 @@ use std::net::Ipv4Addr;
 
 use super::*;
 use crate::model::desired::{Attachment, Container, Desired, Endpoint, Network, Service};
+use crate::proxy::dns::zone::ZoneUpdate;
+use crate::proxy::testing::random;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, RecordType};
@@ -79,13 +81,13 @@ fn desired() -> Desired {
     let other = vec![endpoint("t7", 1, "other", [10, 3, 0, 13])];
     Desired {
         encryption: None,
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
         allocated: Default::default(),
         overlay: None,
         networks: vec![network("front", 1), network("back", 2), network("other", 3)],
-        services: vec![
+        services: Service::by_id([
             Service {
                 vips: BTreeMap::from([("front".to_owned(), Ipv4Addr::new(10, 1, 0, 2))]),
                 aliases: BTreeMap::from([("front".to_owned(), aliases)]),
@@ -100,7 +102,7 @@ fn desired() -> Desired {
                 vips: BTreeMap::from([("other".to_owned(), Ipv4Addr::new(10, 3, 0, 2))]),
                 ..service("blog", "web", other)
             },
-        ],
+        ]),
         containers: vec![
             container(
                 "t1",
@@ -378,10 +380,10 @@ fn query_many_endpoints(count: u8, payload: Option<u16>, datagram: bool) -> (Mes
     let desired = Desired {
         encryption: None,
         networks: vec![network("big", 9)],
-        services: vec![service("shop", "many", endpoints)],
+        services: Service::by_id([service("shop", "many", endpoints)]),
         containers: vec![container("c", &[], &[("big", client.octets())])],
         overlay: None,
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
         allocated: Default::default(),
@@ -531,14 +533,6 @@ fn tolerates_any_single_byte_mutation() {
     }
 }
 
-/// Returns the next value of a deterministic xorshift generator.
-fn random(state: &mut u64) -> usize {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
-    (*state >> 16) as usize
-}
-
 #[test]
 fn tolerates_random_packets() {
     let zones = Zones::from_desired(&desired());
@@ -592,12 +586,12 @@ fn two_stacks(own: Vec<Endpoint>) -> Desired {
     let others = vec![endpoint("t2", 1, "shared", [10, 9, 0, 12])];
     Desired {
         networks: vec![network("shared", 9)],
-        services: vec![
+        services: Service::by_id([
             on_shared(service("a", "db", own)),
             on_shared(service("b", "db", others)),
             web("a"),
             web("b"),
-        ],
+        ]),
         containers: vec![
             client("a", 1),
             client("b", 2),
@@ -612,14 +606,14 @@ fn removed_name_does_not_resolve_to_other_stack() {
     let found = |zones: &Zones| zones.lookup([10, 9, 0, 1].into(), "db").unwrap().v4.len();
     let mut desired = two_stacks(vec![endpoint("t1", 1, "shared", [10, 9, 0, 11])]);
     let mut zones = Zones::from_desired(&desired);
+    let mut before = desired.clone();
     let mut change = |desired: &Desired| {
-        let mut next = Zones::from_desired(desired);
-        next.inherit_removed_names(&zones);
-        zones = next;
+        zones.apply(ZoneUpdate::between(&before, desired));
+        before = desired.clone();
         found(&zones)
     };
-    for gone in ["a_db", "a_web"] {
-        desired.services.retain(|service| service.name != gone);
+    for gone in ["a-db", "a-web"] {
+        desired.services.remove(gone);
         assert_eq!(change(&desired), 0, "without {gone}");
     }
     desired.containers[0].id = "next".to_owned();
@@ -629,12 +623,12 @@ fn removed_name_does_not_resolve_to_other_stack() {
 #[test]
 fn removed_name_is_reusable_on_unshared_network() {
     let mut desired = two_stacks(Vec::new());
-    desired.services.retain(|service| service.stack() == Some("a"));
+    desired.services.remove("b-db");
+    desired.services.remove("b-web");
     let before = Zones::from_desired(&desired);
-    desired.services.retain(|service| service.name != "a_db");
+    desired.services.remove("a-db");
     desired.containers[2].names = vec!["db".to_owned()];
-    let mut zones = Zones::from_desired(&desired);
-    zones.inherit_removed_names(&before);
+    let zones = before.replacement(ZoneUpdate::between(&Desired::default(), &desired));
     let found = |name| zones.lookup([10, 9, 0, 1].into(), name).map(|found| found.v4.len());
     assert_eq!((found("db"), found("tasks.db")), (Some(1), None));
 }
@@ -642,7 +636,7 @@ fn removed_name_is_reusable_on_unshared_network() {
 #[test]
 fn prefers_hostname_on_private_network_to_other_stack() {
     let mut desired = two_stacks(Vec::new());
-    desired.services.retain(|service| service.name != "a_db");
+    desired.services.remove("a-db");
     desired.networks.push(network("own", 8));
     let both = container("a", &[], &[("shared", [10, 9, 0, 1]), ("own", [10, 8, 0, 1])]);
     desired.containers[0].attachments = both.attachments;
@@ -681,12 +675,31 @@ fn prefers_own_stack_on_shared_network() {
 }
 
 #[test]
-fn zones_round_trip_through_json() {
-    let mut desired = desired();
-    desired.networks[0].subnet6 = Some("fd00:1::/64".parse().unwrap());
-    let zones = Zones::from_desired(&desired);
-    let text = serde_json::to_string(&zones).unwrap();
-    assert_eq!(serde_json::from_str::<Zones>(&text).unwrap(), zones, "{text}");
+fn container_of_removed_service_does_not_reach_other_stack() {
+    let before = two_stacks(Vec::new());
+    let (mut zones, mut now) = (Zones::from_desired(&before), before.clone());
+    now.services.remove("a-web");
+    zones.apply(ZoneUpdate::between(&before, &now));
+    assert!(zones.lookup([10, 9, 0, 1].into(), "db").unwrap().v4.is_empty());
+}
+
+#[test]
+fn hidden_records_resolve_once_the_preferred_ones_are_gone() {
+    let mut before = desired();
+    before.containers.push(container("c", &["www"], &[("front", [10, 1, 0, 70])]));
+    before.service_mut("shop-web").unwrap().unready =
+        vec![endpoint("t8", 2, "front", [10, 1, 0, 80])];
+    let hosts = |zones: &Zones| {
+        let found = ["www", "web.2"].map(|name| zones.lookup(EDGE.into(), name).unwrap().v4);
+        found.iter().flatten().map(|address| address.octets()[3]).collect::<Vec<u8>>()
+    };
+    let (mut zones, mut now) = (Zones::from_desired(&before), before.clone());
+    assert_eq!(hosts(&zones), [2, 12]);
+    let web = now.service_mut("shop-web").unwrap();
+    web.aliases.clear();
+    web.endpoints.pop();
+    zones.apply(ZoneUpdate::between(&before, &now));
+    assert_eq!(hosts(&zones), [70, 80]);
 }
 
 #[test]
