@@ -230,6 +230,7 @@ async fn update(client: &mut Client, command: Update) -> anyhow::Result<()> {
             output::line(format!("{key}: {value}"))?;
         }
     }
+    output::warnings(&response.warnings);
     match response.unlock_key.as_str() {
         "" => Ok(()),
         key => print_unlock_key(key),

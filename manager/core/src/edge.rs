@@ -4,13 +4,14 @@
 //! Edge nodes receive the keys of all certificates, so only attributes that an operator controls
 //! can select them.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{EdgeNodes, NodeState};
+use shoal_proto::v1::{EdgeNodes, NodeState, PublishMode};
 
 use crate::placement::{Constraint, ConstraintError, PlacementRules};
-use crate::store::{Changes, Node, Object, Store, cluster_protocol};
+use crate::store::{Changes, Node, Object, Service, Store, cluster_protocol};
 
 const MAX_CONSTRAINTS: usize = 16;
 const MAX_CONSTRAINT_LEN: usize = 1024;
@@ -106,6 +107,33 @@ pub fn summary(store: &Store) -> Option<EdgeNodes> {
         ready: all.iter().filter(|node| is_ready(node)).count() as u32,
         names: all.iter().take(MAX_NAMES).map(|node| node.spec.name.clone()).collect(),
     })
+}
+
+/// Describes the ingress-mode ports that no node opens, because only private nodes have their host
+/// address. This is not an error, because a floating address can move to an edge node.
+pub fn port_warnings<'a>(
+    store: &Store,
+    services: impl Iterator<Item = &'a Arc<Service>>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for service in services.take_while(|_| is_limited(store)) {
+        for port in service.spec.ports.iter().filter(|port| port.mode() == PublishMode::Ingress) {
+            let Ok(address) = port.host_ip.parse::<IpAddr>() else { continue };
+            let address = address.to_string();
+            let has_address = |node: &Node| node.status.host_addresses.contains(&address);
+            if !nodes(store).any(|node| has_address(node))
+                && let Some(node) = store.nodes().find(|node| has_address(node))
+            {
+                warnings.push(format!(
+                    "{} is not reachable at {address}, because {} is not an edge node; publish \
+                     the port with \"mode: host\", or on an address of an edge node",
+                    service.spec.name, node.spec.name
+                ));
+            }
+        }
+    }
+    warnings.dedup();
+    warnings
 }
 
 /// Checks new constraints. An empty list selects every node and is always valid.

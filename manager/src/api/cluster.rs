@@ -152,6 +152,7 @@ impl Api {
             spec: Some(Settings::from_store(&store).spec()),
             unlock_key,
             edge_nodes: edge::summary(&store),
+            warnings: edge::port_warnings(&store, store.services()),
         })
     }
 

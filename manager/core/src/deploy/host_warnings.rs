@@ -1,4 +1,5 @@
-//! Warns about services that need a feature which some of their possible nodes lack.
+//! Warns about services that need a feature which some of their possible nodes lack, or an
+//! address that no edge node has.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
             && !mount.source.is_empty()
             && own.or(cluster_policy(store)).is_some_and(|policy| !policy.disabled)
     };
+    let ports = crate::edge::port_warnings(store, services.values().copied());
     // Services with the same problem share a warning.
     let mut problems: BTreeMap<(String, &str), Vec<&str>> = BTreeMap::new();
     for (name, service) in services {
@@ -65,7 +67,7 @@ pub(super) fn collect(store: &Store, changes: &Changes) -> Vec<String> {
     let warnings = problems.into_iter().map(|((cause, effect), names)| {
         format!("{cause}, so {} {effect}; see \"ctl node check\"", names.join(", "))
     });
-    warnings.collect()
+    warnings.chain(ports).collect()
 }
 
 #[cfg(test)]

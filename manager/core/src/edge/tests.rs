@@ -1,11 +1,11 @@
 //! Tests for the selection of edge nodes and its safeguards.
 
-use shoal_proto::v1::{FormerNode, HostCheck, NodeRole};
+use shoal_proto::v1::{FormerNode, HostCheck, NodeRole, PortSpec};
 
 use super::*;
 use crate::host_firewall::is_blocked_everywhere;
 use crate::node::{NodeError, NodeUpdate, remove, update};
-use crate::testing::{Cluster, edge_cluster, node};
+use crate::testing::{Cluster, edge_cluster, node, port, service, spec_of};
 use crate::upgrade::{VersionError, check_node};
 
 const LABELED: &str = "node.labels.edge==true";
@@ -132,4 +132,16 @@ fn route_is_blocked_if_all_edge_nodes_block_it() {
         node.status.warnings.get_or_insert_default().findings.push(finding)
     });
     assert!(is_blocked_everywhere(&cluster.store, "443/tcp"));
+}
+
+#[test]
+fn port_on_the_address_of_a_private_node_gets_a_warning() {
+    let (mut cluster, mut web) = (cluster(LABELED, 1), service(1, "web", 1));
+    let address = "192.0.2.7".to_owned();
+    spec_of(&mut web).ports.push(PortSpec { host_ip: address.clone(), ..port(80) });
+    cluster.put(web);
+    for (number, count) in [(2, 1), (1, 0)] {
+        edit(&mut cluster, number, |node| node.status.host_addresses.push(address.clone()));
+        assert_eq!(port_warnings(&cluster.store, cluster.store.services()).len(), count);
+    }
 }

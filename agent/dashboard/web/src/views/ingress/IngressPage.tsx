@@ -7,8 +7,12 @@ import { RouteTable, useRoutes } from "./RouteTable";
 
 export function IngressPage() {
   const query = useRoutes();
+  const edge = query.data?.edgeNodes;
+  const servers = edge
+    ? `the edge nodes (${edge.constraints.join(" and ")}): ${edge.ready} of ${edge.total} ready`
+    : "every node";
   return (
-    <Page title="Ingress" description="HTTP and HTTPS routes, served by every node.">
+    <Page title="Ingress" description={`HTTP and HTTPS routes, served by ${servers}.`}>
       <Loaded query={query}>
         {({ routes, nodeErrors }) => (
           <>

@@ -70,6 +70,7 @@ function NodeProperties({ node }: { node: Node }) {
   return (
     <Properties>
       <Property name="Role">{nodeRole(node)}</Property>
+      {node.edge !== undefined && <Property name="Edge node">{node.edge ? "Yes" : "No"}</Property>}
       <Property name="Address">{node.status?.address}</Property>
       <Property name="Overlay address">{node.overlayAddress}</Property>
       <Property name="Resources">{formatResources(description?.resources)}</Property>

@@ -11,10 +11,12 @@ import { type Column, Table } from "@/ui/Table";
 import { NodeLink } from "@/ui/text";
 import { UsageCharts } from "@/views/usage/UsageCharts";
 
+const roles = (node: Node) => (node.edge ? `${nodeRole(node)}, edge` : nodeRole(node));
+
 const COLUMNS: Column<Node>[] = [
   { title: "Name", cell: ({ id }) => <NodeLink id={id} /> },
   { title: "Status", cell: (node) => <Badge {...nodeStatus(node)} /> },
-  { title: "Role", cell: nodeRole },
+  { title: "Role", cell: roles },
   { title: "Address", cell: ({ status }) => status?.address },
   { title: "Resources", cell: ({ description }) => formatResources(description?.resources) },
   { title: "Version", cell: ({ description }) => description?.agentVersion },
@@ -46,7 +48,7 @@ export function NodesPage() {
           columns={COLUMNS}
           rowKey={({ id }) => id}
           searchText={(node) =>
-            [nameOf(node), nodeStatus(node).label, nodeRole(node), node.status?.address].join(" ")
+            [nameOf(node), nodeStatus(node).label, roles(node), node.status?.address].join(" ")
           }
         />
       </Card>
