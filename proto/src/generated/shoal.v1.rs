@@ -15442,6 +15442,9 @@ pub struct UpdateClusterResponse {
     /// The nodes that serve published ports and routes. Unset if the cluster does not limit them.
     #[prost(message, optional, tag = "70")]
     pub edge_nodes: ::core::option::Option<EdgeNodes>,
+    /// Problems that a new selection of edge nodes causes.
+    #[prost(string, repeated, tag = "71")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for UpdateClusterResponse {
     const NAME: &'static str = "UpdateClusterResponse";
