@@ -9,6 +9,7 @@ mod encryption;
 mod guard;
 mod host_addresses;
 mod host_firewall;
+mod journal;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;

@@ -156,6 +156,8 @@ pub struct Service {
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Published ports.
     pub ports: Vec<PublishedPort>,
+    /// Ingress ports that only other nodes open. They forward them to this node's tasks.
+    pub edge_ports: Vec<PublishedPort>,
     /// Holder of `ports` if this entry stands for one task or a standalone container.
     pub port_holder: Option<PortHolder>,
     /// Healthy, running tasks.
