@@ -77,6 +77,7 @@ const TESTS: &[(&str, fn())] = named![
     other_programs::foreign_routing_rules_apply_and_remain,
     published_ports::host_process_keeps_its_bound_port,
     published_ports::desired_state_cannot_take_a_held_port,
+    published_ports::port_opens_once_the_host_has_its_address,
     published_ports::rebound_port_is_reachable_immediately,
     published_ports::port_without_endpoints_refuses_connections,
     published_ports::host_connections_close_on_container_removal,

@@ -410,3 +410,18 @@ pub(crate) fn connections_close_when_port_is_unpublished() {
         });
     }
 }
+
+/// The service does not change, so only the new address can cause the bind.
+pub(crate) fn port_opens_once_the_host_has_its_address() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), IpAddr::from([192, 0, 2, 7]));
+    fixture::block_on(async {
+        let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
+        let desired = desired(vec![PublishedPort { host_ip: Some(address), ..published(8080) }]);
+        engine.apply(&desired).await.unwrap();
+        run("ip", &["address", "add", "192.0.2.7/32", "dev", "lo"]);
+        engine.apply(&desired).await.unwrap();
+        let bound = TcpListener::bind((address, 8080));
+        engine.remove_all().await.unwrap();
+        assert_eq!(bound.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    });
+}

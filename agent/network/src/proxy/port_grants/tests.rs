@@ -1,7 +1,6 @@
 //! Compares incremental port decisions with deciding all ports again, on real sockets.
 
 use std::net::{Ipv4Addr, UdpSocket};
-use std::os::fd::RawFd;
 
 use nix::sched::{CloneFlags, unshare};
 use tokio::sync::{mpsc, watch};
@@ -13,12 +12,10 @@ use crate::proxy::ProxyOptions;
 use crate::proxy::sockets::Sockets;
 use crate::proxy::testing::{pick, random, some};
 
-/// Runs a test on a thread with its own network namespace and descriptor table. A process that another
-/// test spawns would otherwise keep closed ports bound for a moment.
+/// Runs a test on a thread with its own network namespace.
 fn isolated<T: Send>(test: impl Future<Output = T> + Send) -> T {
     let run = || {
-        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_FILES).unwrap();
-        (3..4096).for_each(|inherited: RawFd| _ = nix::unistd::close(inherited));
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
         tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(test)
     };
     std::thread::scope(|scope| scope.spawn(run).join().unwrap())
