@@ -1,7 +1,7 @@
 //! Atomic file replacement for the state of agents and managers, in directories that they own.
 //!
 //! Data is written to a sibling with the extension `.partial` and renamed into place, so callers
-//! must serialize writes to one path. Except with [`replace_unsynced`], files get mode 0600 and
+//! must serialize writes to one path. Unless a function says otherwise, files get mode 0600 and
 //! survive a power failure.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -72,6 +72,26 @@ pub fn replace(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> i
 /// Fails if the file cannot be written or renamed. The old contents are kept in that case.
 pub fn replace_unsynced(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
     write_and_rename(path, |partial| fs::write(partial, contents))
+}
+
+/// Acts like [`replace_unsynced`] for a file that is not needed after a reboot. It avoids the disk
+/// write that ext4 and Btrfs start when a file is renamed over another.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written or renamed. The old contents are kept in that case.
+#[cfg(target_os = "linux")]
+pub fn replace_transient(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    let partial = path.with_extension(PARTIAL_EXTENSION);
+    let replaced = fs::write(&partial, contents).and_then(|()| {
+        // The file may not exist yet, and not every filesystem can exchange names.
+        renameat_with(CWD, &partial, CWD, path, RenameFlags::EXCHANGE)
+            .or_else(|_| fs::rename(&partial, path))
+    });
+    // The next call overwrites a leftover.
+    let _ = fs::remove_file(&partial);
+    replaced
 }
 
 fn write_and_rename(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {

@@ -39,6 +39,8 @@ pub mod platform;
 #[cfg(target_os = "linux")]
 pub mod preexisting_symlinks;
 #[cfg(target_os = "linux")]
+pub mod reclaim;
+#[cfg(target_os = "linux")]
 mod remove;
 #[cfg(target_os = "linux")]
 mod resolve;

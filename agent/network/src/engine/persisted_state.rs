@@ -29,7 +29,7 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Persisted<T> {
             return;
         }
         let text = serde_json::to_vec(&value).map_err(std::io::Error::from);
-        if let Err(error) = text.and_then(|text| atomic::replace_unsynced(&self.file, text)) {
+        if let Err(error) = text.and_then(|text| atomic::replace_transient(&self.file, text)) {
             tracing::warn!(%error, file = %self.file.display(), "cannot save network state; it will be lost if the agent restarts");
         }
         self.value = value;
