@@ -16,6 +16,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use nix::sys::socket::{getsockopt, sockopt};
 use oci_spec::runtime::LinuxResources;
 use parking_lot::Mutex;
+use shoal_files::reclaim;
 use tokio::io::AsyncReadExt;
 
 use crate::archive::{
@@ -64,7 +65,7 @@ pub struct Runtime {
 
 struct Shared {
     config: RuntimeConfig,
-    spawner: Arc<Spawner>,
+    spawner: Spawner,
     cgroups: Cgroups,
     last_capability: u32,
     /// Cache of compiled default seccomp filters, keyed by capability set.
@@ -372,6 +373,16 @@ impl Runtime {
         }
     }
 
+    /// Lets the container's exit be reported before its rootfs is unmounted, which syncs the whole
+    /// filesystem of the writable layer. Unsynced writes to the layer and to volumes may then be lost
+    /// in a power failure after the exit. The next mount of the layer still waits for the unmount.
+    pub fn defer_unmount(&self, id: &str) {
+        if is_safe_name(id) {
+            // Without the file, the exit is merely reported later.
+            let _ = fs::File::create(self.dir(id).join(crate::shim::DEFER_UNMOUNT));
+        }
+    }
+
     /// Returns whether the container exists, in any state.
     #[must_use]
     pub fn exists(&self, id: &str) -> bool {
@@ -511,7 +522,10 @@ impl Runtime {
             }
             other => other?,
         }
-        self.kill_processes(id)?;
+        // After an exit, removing the cgroup kills any process that is left.
+        if !ExitStatus::path(&self.dir(id)).exists() {
+            self.kill_processes(id)?;
+        }
         self.wait_for_shim(id);
         self.remove_state(id)
     }
@@ -535,7 +549,7 @@ impl Runtime {
         let group = self.group(id).delete();
         let until = Instant::now() + EXIT_RECORD_TIMEOUT;
         let removed = loop {
-            match fs::remove_dir_all(&dir) {
+            match reclaim::dir(&dir, || fs::remove_dir_all(&dir)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break Ok(()),
                 // The shim may still be writing its exit record.
                 Err(error)

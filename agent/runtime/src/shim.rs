@@ -7,6 +7,7 @@
 mod attached_client;
 mod exec;
 mod exec_status;
+mod fork_server;
 mod lease_watchdog;
 mod server;
 mod stdio_relay;
@@ -43,6 +44,8 @@ pub(crate) const NAME: &str = "shoal-shim";
 /// Symlink in the container's directory to its rootfs without submounts. Valid only while the
 /// container runs.
 pub(crate) const BARE_ROOT: &str = "bare-root";
+/// File in the container's directory that makes the shim report the exit before it unmounts.
+pub(crate) const DEFER_UNMOUNT: &str = "defer-unmount";
 /// How long to wait for other users of the writable layer to release it after being asked to stop.
 const LAYER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length in bytes of the container directory shown in the process title.
@@ -65,10 +68,10 @@ pub(crate) fn run_if_shim() {
     if sys::close_from(3).is_err() {
         sys::exit_now(1);
     }
-    // Stdin is the socket on which the agent awaits the setup result. Duplicate it and point
+    // Stdin is the socket on which the agent requests shims. Duplicate it and point
     // descriptors 0 to 2 at /dev/null, so that no later descriptor gets one of those numbers.
     let inherited = sys::inherited(0);
-    let Ok(mut agent) = inherited.try_clone().map(UnixStream::from) else { sys::exit_now(1) };
+    let Ok(requests) = inherited.try_clone().map(UnixStream::from) else { sys::exit_now(1) };
     let _ = inherited.into_raw_fd();
     redirect_to_null();
     // Stay non-dumpable so that container processes cannot access the memory or descriptors of a
@@ -79,12 +82,12 @@ pub(crate) fn run_if_shim() {
     // Detach from the agent's terminal and its signals.
     let _ = nix::unistd::setsid();
     sys::set_name(c"shoal-shim");
-    // Wait for settings. A spare shim may never be used before the agent exits.
+    let mut agent = fork_server::serve(requests);
     let Ok((_, message)) = shim_protocol::read_frame(&mut agent) else { sys::exit_now(0) };
     let Some(settings) = Settings::decode(&message) else { sys::exit_now(2) };
     let Ok(joined) = SharedNamespaces::receive(&agent) else { sys::exit_now(2) };
     sys::set_command_line(&format!("{NAME} {}", settings.dir.display()));
-    let failed = match Shim::create(&settings, joined) {
+    let failed = match Shim::create(&settings, joined, &agent) {
         Ok((shim, pid)) => {
             // If the agent has died, it discovers the container when it restarts.
             let _ = shim_protocol::reply(&mut agent, shim_protocol::OK, &pid.to_le_bytes());
@@ -127,13 +130,14 @@ struct Shim<'a> {
     /// The rootfs without submounts, which exports access through [`BARE_ROOT`].
     bare_root: Option<OwnedFd>,
     /// Lock that prevents other mounts of the container's writable layer.
-    _layer: UpperdirLock,
+    layer: UpperdirLock,
 }
 
 impl<'a> Shim<'a> {
     fn create(
         settings: &'a Settings,
         joined: SharedNamespaces,
+        agent: &UnixStream,
     ) -> Result<(Self, libc::pid_t), SetupError> {
         sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1).context("cannot become a subreaper")?;
         sys::leave_session_keyring()
@@ -188,6 +192,13 @@ impl<'a> Shim<'a> {
             }
         };
         drop((start_reader, report_out, outcome_out, inner, user, joined));
+        // Init has not been reaped, so its PID cannot have been reused.
+        if namespaces & libc::CLONE_NEWNET as u64 != 0
+            && let Ok(network) = sys::namespace_of(init.pid(), "net")
+        {
+            // Without this message, the agent configures the network after the setup.
+            let _ = sys::send_descriptor(agent, shim_protocol::NETWORK, network.as_fd());
+        }
         let mut relay = Relay::new(outer, Some(sink)).context("cannot set up a pipe")?;
         relay.input_once = settings.streams.stdin_once;
         let mut shim = Self {
@@ -208,7 +219,7 @@ impl<'a> Shim<'a> {
             watchdog: None,
             kill: settings.open_kill(),
             bare_root: None,
-            _layer: layer,
+            layer,
         };
         match shim.finish_create() {
             Ok(()) => {
@@ -306,7 +317,10 @@ impl<'a> Shim<'a> {
                     let _ = fs::File::create(ExitStatus::terminated_path(&self.settings.dir));
                 }
                 if let Some(end) = self.reap() {
-                    return self.finish(end);
+                    // The sockets close first, and the layer stays locked until it is unmounted.
+                    let (root, layer) = self.finish(end);
+                    drop(root);
+                    return drop(layer);
                 }
             }
         }
@@ -330,9 +344,14 @@ impl<'a> Shim<'a> {
         None
     }
 
-    /// Records the exit status and notifies attached and waiting clients.
-    fn finish(mut self, end: Termination) {
-        drop((self.watchdog.take(), self.bare_root.take()));
+    /// Records the exit status and notifies attached and waiting clients. Returns the rootfs, if
+    /// its unmount is deferred, and the lock on the layer.
+    fn finish(mut self, end: Termination) -> (Option<OwnedFd>, UpperdirLock) {
+        self.watchdog = None;
+        if !self.settings.dir.join(DEFER_UNMOUNT).exists() {
+            // Unmounting syncs the filesystem, so a recorded exit implies durable data.
+            self.bare_root = None;
+        }
         // In a private PID namespace, the kernel has already killed the remaining processes.
         // Otherwise kill them here, since the agent may not be running to do so.
         if self.settings.namespaces & libc::CLONE_NEWPID as u64 == 0 {
@@ -347,6 +366,7 @@ impl<'a> Shim<'a> {
         for mut connection in self.waiting.drain(..) {
             let _ = shim_protocol::reply(&mut connection, shim_protocol::OK, record.as_bytes());
         }
+        (self.bare_root, self.layer)
     }
 }
 

@@ -29,6 +29,9 @@ pub(crate) const FAILED: u8 = 1;
 /// detached exec. The PID alone could be reused before the client reads it.
 pub(crate) const PROCESS: u8 = b'P';
 
+/// Marker byte sent with a new network namespace, ahead of the response to a shim's settings.
+pub(crate) const NETWORK: u8 = b'N';
+
 /// Frame kinds used on an attached connection.
 pub(crate) mod stream {
     /// Stdout of the process, or all output if it has a TTY.

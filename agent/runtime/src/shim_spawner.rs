@@ -1,23 +1,20 @@
-//! Spawns shims. One spare shim is started in advance and waits for its settings, which removes
-//! exec latency from container startup. During a burst, additional shims are spawned on demand.
+//! Spawns shims through a fork server, which is started on first use and replaced if it fails.
 
-use std::io::{self, Write};
-use std::os::fd::OwnedFd;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::container_types::NamespaceFile;
 use crate::error::RuntimeError;
 use crate::launch::namespace_fds::SharedNamespaces;
 use crate::launch::settings::Settings;
 use crate::sealed_binary::Binary;
-use crate::shim;
-use crate::shim_protocol;
+use crate::{shim, shim_protocol, sys};
 
 /// Timeout for a shim's setup response. Setup takes milliseconds, so a shim that exceeds this is
 /// stuck.
@@ -25,19 +22,17 @@ pub(crate) const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Spawner {
     binary: Binary,
-    /// Socket of the spare shim, which exits when the socket is closed.
-    spare: Mutex<Option<UnixStream>>,
-    /// Number of containers currently being set up.
-    busy: AtomicUsize,
+    /// Socket of the fork server, which exits when the socket is closed.
+    server: Mutex<Option<UnixStream>>,
+}
+
+fn system(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
+    move |source| RuntimeError::System { what, source }
 }
 
 impl Spawner {
-    pub(crate) fn new() -> Result<Arc<Self>, RuntimeError> {
-        let binary = Binary::copy_self()?;
-        let (spare, busy) = (Mutex::default(), AtomicUsize::new(0));
-        let spawner = Arc::new(Self { binary, spare, busy });
-        spawner.prepare_spare();
-        Ok(spawner)
+    pub(crate) fn new() -> Result<Self, RuntimeError> {
+        Ok(Self { binary: Binary::copy_self()?, server: Mutex::default() })
     }
 
     /// Returns the binary that shims run.
@@ -46,63 +41,44 @@ impl Spawner {
     }
 
     /// Sends a shim its settings, waits for it to set up the container, and returns init's PID.
+    /// Calls `on_network` if the shim sends a new network namespace meanwhile.
     pub(crate) fn run(
-        self: &Arc<Self>,
+        &self,
         settings: &Settings,
         joined: &SharedNamespaces,
+        on_network: impl FnOnce(NamespaceFile),
     ) -> Result<u32, RuntimeError> {
-        self.busy.fetch_add(1, Ordering::Relaxed);
-        let result = self.try_run(settings, joined);
-        if self.busy.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.prepare_spare();
-        }
-        result
-    }
-
-    fn try_run(&self, settings: &Settings, joined: &SharedNamespaces) -> Result<u32, RuntimeError> {
-        let system = |what: &'static str| move |source| RuntimeError::System { what, source };
+        let mut shim = self.fork()?;
         let request = shim_protocol::frame(shim_protocol::OK, &settings.encode());
-        let send = |mut shim: UnixStream| {
-            shim.write_all(&request).and_then(|()| joined.send(&shim)).map(|()| shim)
-        };
-        let sent = self.take_spare().and_then(|spare| send(spare).ok());
-        let mut shim = match sent {
-            Some(shim) => shim,
-            // There is no spare shim, or it was killed.
-            None => send(self.start()?).map_err(system("send settings to the shim"))?,
-        };
+        if shim.write_all(&request).and_then(|()| joined.send(&shim)).is_err() {
+            // The response may explain the failure. A shim exits if its settings are incomplete.
+            let _ = shim.shutdown(std::net::Shutdown::Write);
+        }
         // A truncated response means that the shim was killed before it could report an error.
-        let (kind, response) =
-            shim_protocol::read_frame(&mut shim).map_err(system("read the shim's response"))?;
+        let (kind, response) = read_response(&shim, on_network)
+            // The fork server may be stuck.
+            .inspect_err(|_| *self.server.lock() = None)
+            .map_err(system("read the shim's response"))?;
         match (kind, <[u8; 4]>::try_from(response.as_slice())) {
             (shim_protocol::OK, Ok(pid)) => Ok(u32::from_le_bytes(pid)),
             _ => Err(RuntimeError::Setup(String::from_utf8_lossy(&response).into_owned())),
         }
     }
 
-    fn take_spare(&self) -> Option<UnixStream> {
-        self.spare.lock().take()
+    /// Requests a new shim and returns the connection to it.
+    fn fork(&self) -> Result<UnixStream, RuntimeError> {
+        let (own, shim) = socket_pair()?;
+        let request =
+            |server: &UnixStream| sys::send_descriptor(server, shim_protocol::OK, shim.as_fd());
+        let mut server = self.server.lock();
+        if server.as_ref().is_none_or(|server| request(server).is_err()) {
+            request(server.insert(self.start_server()?)).map_err(system("start the shim"))?;
+        }
+        Ok(own)
     }
 
-    /// Starts a spare shim in the background.
-    fn prepare_spare(self: &Arc<Self>) {
-        let this = self.clone();
-        let ready = move || {
-            // Spawn before locking so that container starts are not blocked.
-            let Ok(started) = this.start() else { return };
-            let mut spare = this.spare.lock();
-            // If there is already a spare, dropping the new socket makes its shim exit.
-            let _ = spare.get_or_insert(started);
-        };
-        // If the thread cannot be spawned, the next container starts a shim on demand.
-        let _ = std::thread::Builder::new().name("shim-spare".to_owned()).spawn(ready);
-    }
-
-    fn start(&self) -> Result<UnixStream, RuntimeError> {
-        let system =
-            |what: &'static str| move |source: io::Error| RuntimeError::System { what, source };
-        let (own, shim) = UnixStream::pair().map_err(system("create a socket"))?;
-        own.set_read_timeout(Some(SETUP_TIMEOUT)).map_err(system("set up a socket"))?;
+    fn start_server(&self) -> Result<UnixStream, RuntimeError> {
+        let (own, shim) = socket_pair()?;
         let mut child = self
             .binary
             .command()
@@ -117,8 +93,36 @@ impl Spawner {
             .stderr(Stdio::null())
             .spawn()
             .map_err(system("start the shim"))?;
-        // The shim daemonizes: this child exits at once, and its fork is reparented to init.
+        // The server daemonizes: this child exits at once, and its fork is reparented to init.
         child.wait().map_err(system("wait for the shim"))?;
         Ok(own)
+    }
+}
+
+/// Creates connected sockets, of which the first has timeouts.
+fn socket_pair() -> Result<(UnixStream, UnixStream), RuntimeError> {
+    let (own, other) = UnixStream::pair().map_err(system("create a socket"))?;
+    own.set_read_timeout(Some(SETUP_TIMEOUT))
+        .and_then(|()| own.set_write_timeout(Some(SETUP_TIMEOUT)))
+        .map_err(system("set up a socket"))?;
+    Ok((own, other))
+}
+
+fn read_response(
+    mut shim: &UnixStream,
+    on_network: impl FnOnce(NamespaceFile),
+) -> io::Result<(u8, Vec<u8>)> {
+    loop {
+        match sys::receive_descriptor(shim) {
+            Ok((Some(shim_protocol::NETWORK), network)) => {
+                if let Some(network) = network {
+                    on_network(NamespaceFile(network.into()));
+                }
+                return shim_protocol::read_frame(&mut shim);
+            }
+            Ok((kind, _)) => return shim_protocol::read_frame(&mut kind.as_slice().chain(shim)),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
     }
 }

@@ -232,6 +232,13 @@ pub(crate) fn signal_fd(signals: &[libc::c_int]) -> io::Result<OwnedFd> {
     }
 }
 
+/// Sets whether the kernel reaps this process's children when they exit (wait(2), "NOTES").
+pub(crate) fn set_auto_reap(is_enabled: bool) {
+    let disposition = if is_enabled { libc::SIG_IGN } else { libc::SIG_DFL };
+    // SAFETY: both dispositions are valid for SIGCHLD, and neither installs a handler.
+    unsafe { libc::signal(libc::SIGCHLD, disposition) };
+}
+
 /// Unblocks all signals and restores their default dispositions, as a new program expects.
 pub(crate) fn reset_signals() {
     // SAFETY: the set is initialised by sigemptyset; SIG_DFL is always a valid disposition.

@@ -33,6 +33,22 @@ impl Runtime {
     ///
     /// Returns an error if any setup step fails. The partially created container is removed.
     pub fn create(&self, id: &str, request: CreateRequest) -> Result<Created, RuntimeError> {
+        self.create_with(id, request, drop)
+    }
+
+    /// Acts like [`Self::create`], and passes a new network namespace to `on_network` while the
+    /// mounts and sysctls are still being set up. A namespace that is joined or belongs to a user
+    /// namespace is not passed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if any setup step fails. The partially created container is removed.
+    pub fn create_with(
+        &self,
+        id: &str,
+        request: CreateRequest,
+        on_network: impl FnOnce(NamespaceFile),
+    ) -> Result<Created, RuntimeError> {
         if !is_safe_name(id) {
             return Err(RuntimeError::Invalid(format!("invalid container ID {id:?}")));
         }
@@ -44,7 +60,7 @@ impl Runtime {
             }
             other => other.map_err(RuntimeError::io("create", &dir))?,
         }
-        let created = self.create_in(&dir, id, request);
+        let created = self.create_in(&dir, id, request, on_network);
         if created.is_err()
             && let Err(error) = self.remove_state(id)
         {
@@ -58,6 +74,7 @@ impl Runtime {
         dir: &Path,
         id: &str,
         request: CreateRequest,
+        on_network: impl FnOnce(NamespaceFile),
     ) -> Result<Created, RuntimeError> {
         let rootfs = dir.join("rootfs");
         fs::create_dir(&rootfs).map_err(RuntimeError::io("create", &rootfs))?;
@@ -79,7 +96,7 @@ impl Runtime {
         })?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
         self.drain_copies(&settings.layer)?;
-        let pid = self.shared.spawner.run(&settings, &joined)?;
+        let pid = self.shared.spawner.run(&settings, &joined, on_network)?;
         Ok(Created { pid, netns: self.namespace(id, "net")? })
     }
 

@@ -131,6 +131,8 @@ const TESTS: &[(&str, Test)] = named![
     busy_host::hung_shim_does_not_block_kill,
     writable_layer::copy_from_created_container_uses_its_mounts,
     writable_layer::start_cancels_stalled_copy,
+    writable_layer::layer_is_reusable_right_after_a_deferred_unmount,
+    signals::killed_fork_server_is_replaced_and_shims_survive,
     keyrings::each_container_has_own_keyring,
     signals::realtime_signal_sets_exit_code,
     signals::init_forwards_realtime_signals,
