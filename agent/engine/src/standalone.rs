@@ -24,6 +24,7 @@ mod update;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -114,6 +115,8 @@ struct Shared {
 pub struct StandaloneContainer {
     pub(crate) id: String,
     record: Mutex<ContainerRecord>,
+    /// Whether this agent created the container and has not yet tried to start it.
+    is_new: AtomicBool,
     /// Whether the record has been deleted. The lock is held while the record is saved.
     is_deleted: Mutex<bool>,
     /// Whether the last durable save was incomplete. The lock serializes durable saves.
@@ -139,10 +142,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl StandaloneContainer {
-    fn new(record: ContainerRecord) -> Arc<Self> {
+    fn new(record: ContainerRecord, is_new: bool) -> Arc<Self> {
         Arc::new(Self {
             id: record.id.clone(),
             record: Mutex::new(record),
+            is_new: AtomicBool::new(is_new),
             is_deleted: Mutex::new(false),
             needs_sync: Mutex::default(),
             changed: watch::Sender::new(0),
@@ -243,11 +247,8 @@ impl StandaloneContainers {
             store.abandon_pending_starts()?;
         }
         let loaded = store.load()?;
-        let list = loaded.records.into_iter().map(|mut record| {
-            // The container had exited, but its cleanup was interrupted. This agent finishes it.
-            record.state = record.exit_state.take().or(record.state);
-            (record.id.clone(), StandaloneContainer::new(record))
-        });
+        let list = loaded.records.into_iter();
+        let list = list.map(|record| (record.id.clone(), StandaloneContainer::new(record, false)));
         let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();
         for container in list.values().filter(|container| container.may_run()) {
             node.ports.insert(&container.id, container.record().ports);

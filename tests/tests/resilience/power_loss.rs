@@ -116,6 +116,33 @@ fn new_task_and_replacement_keep_synced_data() {
     });
 }
 
+#[test]
+fn unsynced_data_is_durable_once_its_container_has_stopped() {
+    on_each_file_system(|agent| {
+        let write = |agent: &Agent, path: &str| {
+            agent.must(&["exec", "db", "sh", "-c", &format!("echo {path} >{path}")]);
+        };
+        agent.must(&["run", "-d", "--name=db", "-vdata:/data", "busybox", "sleep", "600"]);
+        write(agent, "/own");
+        agent.must(&["stop", "-t0", "db"]);
+        agent.cut_power();
+        agent.must(&["start", "db"]);
+        assert_eq!(agent.must(&["exec", "db", "cat", "/own"]), "/own\n");
+        write(agent, "/data/container");
+        agent.must(&["rm", "-f", "db"]);
+        agent.cut_power();
+        let create = ["service", "create", "--name=db", "--stop-grace-period=1ms"];
+        let rest = ["--mount=source=data,target=/data", "busybox", "sleep", "600"];
+        agent.must(&[create, rest].concat());
+        write(agent, "/data/task");
+        agent.must(&["service", "rm", "db"]);
+        until("the task has stopped", || agent.must(&["ps", "-q"]), String::is_empty);
+        agent.cut_power();
+        let read = ["run", "--rm", "-vdata:/data", "busybox", "sh", "-c", "cat /data/*"];
+        assert_eq!(agent.must(&read), "/data/container\n/data/task\n");
+    });
+}
+
 /// Acts between restarts, because a container exit syncs the whole filesystem and would hide a
 /// missing fsync.
 #[test]

@@ -69,6 +69,13 @@ pub(crate) fn effective_mounts(
     Ok(mounts.into_iter().map(placed).collect())
 }
 
+/// Returns whether the container may write to a volume or a host path, which outlive it.
+pub(crate) fn has_writable_storage(spec: &ContainerSpec, image: &ImageConfiguration) -> bool {
+    let Ok(mounts) = effective_mounts(spec, image) else { return true };
+    let is_storage = |mount: &Mount| matches!(mount.r#type(), MountType::Volume | MountType::Bind);
+    mounts.iter().any(|mount| is_storage(mount) && !mount.read_only)
+}
+
 fn target(text: &str) -> anyhow::Result<PathBuf> {
     if !text.starts_with('/') || text.contains('\0') {
         bail!("mount target {:?} is not an absolute path", excerpt(text));

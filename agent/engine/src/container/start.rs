@@ -8,6 +8,7 @@ use shoal_network::{AttachRequest, NetworkError};
 use shoal_proto::v1::ContainerSpec;
 use shoal_runtime::security::capability;
 use shoal_runtime::{ContainerState, Namespace, Runtime, RuntimeError};
+use tokio::sync::oneshot;
 
 use super::mounts::{prepare_volumes, rootfs};
 use super::runtime_request::{self, CreateParams};
@@ -72,7 +73,15 @@ pub(crate) async fn start<T>(
     let has_socket = request.held_socket.is_some();
     let args = request.spec.process().as_ref().and_then(|process| process.args().clone());
     let (runtime, id) = (node.runtime.clone(), params.id.to_owned());
-    let created = blocking(move || runtime.create(&id, request)).await;
+    let (on_network, network) = oneshot::channel();
+    let creating =
+        blocking(move || runtime.create_with(&id, request, |netns| drop(on_network.send(netns))));
+    // Add the interfaces while the mounts are set up, unless they must inherit the spec's sysctls.
+    let attaching = async {
+        let netns = network.await.ok().filter(|_| spec.sysctls.is_empty())?;
+        Some(attach(node, params.id, spec, &netns.path(), interfaces).await)
+    };
+    let (created, attached) = tokio::join!(creating, attaching);
     let created = created.map_err(|error| match error.into() {
         StartError::Setup(message) => {
             StartError::Setup(disk::explain_failure(&node.data_dir, message))
@@ -88,7 +97,10 @@ pub(crate) async fn start<T>(
         let _ = node.docker_sockets.created.send(params.id.to_owned());
     }
     if params.sandbox.namespaces.network == Namespace::Private {
-        let attached = attach(node, params.id, spec, &created.netns.path(), interfaces).await;
+        let attached = match attached {
+            Some(attached) => attached,
+            None => attach(node, params.id, spec, &created.netns.path(), interfaces).await,
+        };
         attached.map_err(|error| StartError::Setup(error.to_string()))?;
     }
     let registered = dns_clients::register(node, params, &created.netns.path()).await;

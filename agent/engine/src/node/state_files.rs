@@ -14,8 +14,8 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_files::atomic;
 use shoal_files::fsync::sync_entry;
+use shoal_files::{atomic, reclaim};
 
 /// Interval between attempts to write to a full disk.
 pub(super) const SAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,13 +61,14 @@ impl StateFiles {
     /// Returns an error if neither the disk nor the fallback directory can be written.
     pub(crate) fn save(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut is_catching_up = self.lock();
-        let Err(error) = atomic::replace_unsynced(&self.dir.join(name), bytes) else {
+        let path = self.dir.join(name);
+        let Err(error) = reclaim::file(&path, || atomic::replace_unsynced(&path, bytes)) else {
             return remove(&self.fallback.join(name));
         };
         atomic::replace_unsynced(&self.fallback.join(name), bytes).map_err(|_| error)?;
         // Try to overwrite in place, in case the host reboots before space is freed. Until then the
         // fallback copy is authoritative.
-        let _ = overwrite(&self.dir.join(name), bytes);
+        let _ = overwrite(&path, bytes);
         self.catch_up(&mut is_catching_up);
         Ok(())
     }
@@ -129,7 +130,8 @@ impl StateFiles {
 
     /// Saves a file atomically and durably (fsync).
     pub(crate) fn save_durably(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        atomic::replace(&self.dir.join(name), |file| file.write_all(bytes))
+        let path = self.dir.join(name);
+        reclaim::file(&path, || atomic::replace(&path, |file| file.write_all(bytes)))
     }
 
     /// Syncs the last save or removal of a file to disk.
@@ -168,7 +170,8 @@ impl StateFiles {
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         let _writing = self.lock();
         remove(&self.fallback.join(name))?;
-        remove(&self.dir.join(name))
+        let path = self.dir.join(name);
+        reclaim::file(&path, || remove(&path))
     }
 
     /// Returns the names of all state files.

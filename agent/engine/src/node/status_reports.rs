@@ -2,11 +2,13 @@
 //! then only changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_proto::v1::{TaskStatus, TaskStatusUpdate};
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum characters in a status message, matching the managers' limit. Errors can quote arbitrary
 /// image content.
@@ -14,6 +16,9 @@ const MAX_MESSAGE_CHARS: usize = 4096;
 /// Batch size in bytes at which no more statuses are added. Managers close the session on a message
 /// four times as large.
 const MAX_BATCH_BYTES: usize = 1 << 20;
+/// How long an intermediate status waits for the next one to replace it. Every report costs the
+/// managers a Raft commit.
+const PROGRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// Truncates a status's messages to the maximum length.
 pub(crate) fn shorten(status: &mut TaskStatus) {
@@ -34,14 +39,26 @@ pub struct Reports {
 struct State {
     newest: BTreeMap<String, TaskStatus>,
     unsent: BTreeSet<String>,
+    /// When the unsent statuses must be sent.
+    due: Option<Instant>,
 }
 
 impl Reports {
-    pub(crate) fn put(&self, task: &str, mut status: TaskStatus) {
+    pub(crate) fn put(&self, task: &str, status: TaskStatus) {
+        self.queue(task, status, Instant::now());
+    }
+
+    /// Queues an intermediate status, which is sent with the next report or after a short delay.
+    pub(crate) fn put_progress(&self, task: &str, status: TaskStatus) {
+        self.queue(task, status, Instant::now() + PROGRESS_DELAY);
+    }
+
+    fn queue(&self, task: &str, mut status: TaskStatus, due: Instant) {
         shorten(&mut status);
         let mut state = self.state.lock();
         state.newest.insert(task.to_owned(), status);
         state.unsent.insert(task.to_owned());
+        state.due = Some(state.due.map_or(due, |earlier| earlier.min(due)));
         drop(state);
         self.changed.notify_one();
     }
@@ -56,6 +73,7 @@ impl Reports {
     pub fn resend_all(&self) {
         let mut state = self.state.lock();
         state.unsent = state.newest.keys().cloned().collect();
+        state.due = None;
         drop(state);
         self.changed.notify_one();
     }
@@ -63,6 +81,12 @@ impl Reports {
     /// Waits for unsent statuses and returns the next batch.
     pub async fn take(&self) -> Vec<TaskStatusUpdate> {
         loop {
+            let due = self.state.lock().due;
+            if let Some(due) = due.filter(|due| *due > Instant::now()) {
+                // An urgent status ends the wait early.
+                let _ = timeout_at(due, self.changed.notified()).await;
+                continue;
+            }
             let batch = self.take_now();
             if !batch.is_empty() {
                 return batch;
@@ -73,6 +97,7 @@ impl Reports {
 
     fn take_now(&self) -> Vec<TaskStatusUpdate> {
         let mut state = self.state.lock();
+        state.due = None;
         let (mut batch, mut size) = (Vec::new(), 0);
         while size < MAX_BATCH_BYTES
             && let Some(task_id) = state.unsent.pop_first()
@@ -88,7 +113,21 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn progress_is_sent_late_or_with_the_next_report() {
+        let (reports, started) = (Reports::default(), Instant::now());
+        reports.put_progress("a", TaskStatus::default());
+        assert_eq!(reports.take().await.len(), 1);
+        assert!(started.elapsed() >= PROGRESS_DELAY);
+        reports.put_progress("a", TaskStatus::default());
+        reports.put("b", TaskStatus::default());
+        reports.put_progress("c", TaskStatus::default());
+        assert_eq!(reports.take().now_or_never().unwrap().len(), 3);
+    }
 
     #[tokio::test]
     async fn limits_batch_size() {

@@ -82,8 +82,10 @@ impl StandaloneContainers {
             ..ContainerRecord::default()
         };
         record.networks = self.allocate_attachments(&record).await?;
-        // Mark it for removal until creation completes, so that a restarted agent cleans it up.
-        record.set_removal(Removal::WithVolumes);
+        // Mark it for removal until its volumes exist, so that a restarted agent cleans it up.
+        if !container::effective_mounts(&spec, &image.config).is_ok_and(|all| all.is_empty()) {
+            record.set_removal(Removal::WithVolumes);
+        }
         let failed = |error: shoal_image::ImageError| StandaloneError::Failed(error.to_string());
         let snapshot = self.node().images.prepare_snapshot(&id, &image).await.map_err(failed)?;
         if let Err(error) = self.shared.store.save(&record) {
@@ -93,7 +95,7 @@ impl StandaloneContainers {
                 "cannot save the container's record: {error}"
             )));
         }
-        let container = StandaloneContainer::new(record);
+        let container = StandaloneContainer::new(record, true);
         // Only operations on this container wait while its volumes are populated.
         let busy = container.busy.lock().await;
         lock(&self.shared.list).insert(id.clone(), container.clone());

@@ -171,7 +171,8 @@ impl StandaloneContainers {
         let ports = ports.map_err(|error| {
             StandaloneError::Failed(self.with_container_name(error).to_string())
         })?;
-        self.change(container, |record| record.ports = ports);
+        // The caller saves the record before it creates the container.
+        lock(&container.record).ports = ports;
         Ok(())
     }
 

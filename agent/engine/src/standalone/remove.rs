@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use oci_spec::image::ImageConfiguration;
 use shoal_proto::v1::{ContainerRecord, Removal, SetContainerNetworksRequest};
 
 use super::exit::ExitAction;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
+use crate::container::has_writable_storage;
 
 /// How long to wait for the managers to acknowledge a removal.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,9 +47,18 @@ impl StandaloneContainers {
             )));
         }
         // Mark the record first and delete it last, so that a restarted agent can finish the
-        // removal.
-        self.change(container, mark);
+        // removal. It removes an exited `--rm` container in any case.
+        let record = container.record();
+        let has_exited = !container.may_run() && container.state().finished_at.is_some();
+        match record.config().auto_remove && has_exited && volumes {
+            true => mark(&mut lock(&container.record)),
+            false => self.change(container, mark),
+        }
         if container.is_up() {
+            let image = serde_json::from_str::<ImageConfiguration>(&record.image_config);
+            if image.is_ok_and(|image| !has_writable_storage(record.config().spec(), &image)) {
+                self.node().runtime.defer_unmount(&container.id);
+            }
             self.stop_now(container, Some(Duration::ZERO), None, ExitAction::Stop).await;
         }
         let node = self.node();

@@ -2,6 +2,7 @@
 //! command.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use oci_spec::image::ImageConfiguration;
@@ -190,7 +191,9 @@ impl StandaloneContainers {
         let image: ImageConfiguration = serde_json::from_str(&record.image_config)
             .map_err(|error| format!("invalid image configuration for the container: {error}"))?;
         // Clean up after a run that a crash interrupted.
-        self.release(container).await;
+        if !container.is_new.swap(false, Ordering::Relaxed) {
+            self.release(container).await;
+        }
         let waits_for_repair = container.state().started_at.is_some()
             && config.restart.is_some_and(|policy| policy.condition() != ContainerRestart::No);
         let (run, report) =
@@ -250,6 +253,9 @@ impl StandaloneContainers {
             self.persist(container).await;
             if is_killed(container) {
                 return Err(StartError::Setup(killed().message));
+            }
+            if config.auto_remove {
+                node.runtime.defer_unmount(&container.id);
             }
             self.attach_pending(container).await?;
             match attach {

@@ -34,7 +34,7 @@ impl Store {
         for name in names {
             let newest = read(&self.newest, &name);
             match newest.or_else(|| read(&self.durable, &name).map(as_lost)) {
-                Some(record) => loaded.records.push(record),
+                Some(record) => loaded.records.push(recovered(record)),
                 None => {
                     tracing::error!(
                         container.id = name,
@@ -58,8 +58,9 @@ impl Store {
         all.filter(is_manual).try_for_each(|record| self.save(&as_lost(record)))
     }
 
+    /// Saves the state from which a restarted agent must continue, if it has changed.
     pub(super) fn save(&self, record: &ContainerRecord) -> io::Result<()> {
-        let bytes = record.encode_to_vec();
+        let bytes = recovered(record.clone()).encode_to_vec();
         // Reading is much cheaper than replacing a file, which makes ext4 write it to the disk.
         if self.newest.read(&record.id).as_ref() == Some(&bytes) {
             return Ok(());
@@ -103,6 +104,17 @@ fn read(records: &StateFiles, name: &str) -> Option<ContainerRecord> {
     (record.id == name).then_some(record)
 }
 
+/// Returns the state in which a restarted agent finds a container. If it had exited, the garbage
+/// collection or its next start completes the cleanup.
+fn recovered(mut record: ContainerRecord) -> ContainerRecord {
+    if let Some(exit) = record.exit_state.take() {
+        (record.state, record.attached) = (Some(exit), false);
+        record.address.clear();
+        record.ports.clear();
+    }
+    record
+}
+
 /// Returns the fields that must be durable: the configuration, whether the container was started,
 /// and its final exit. Other, more frequent changes are not synced.
 fn durable_fields(record: ContainerRecord) -> impl PartialEq {
@@ -142,6 +154,21 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn cleanup_after_an_exit_does_not_change_the_saved_state() {
+        let exit = Some(ContainerStateInfo { exit_code: 3, ..ContainerStateInfo::default() });
+        let exiting = ContainerRecord {
+            exit_state: exit.clone(),
+            attached: true,
+            address: "10.207.0.2".to_owned(),
+            ..ContainerRecord::default()
+        };
+        assert_eq!(
+            recovered(exiting),
+            ContainerRecord { state: exit, ..ContainerRecord::default() }
+        );
+    }
 
     #[test]
     fn falls_back_to_durable_copy() {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use shoal_files::remove_tree;
+use shoal_files::{reclaim, remove_tree};
 use shoal_proto::v1::TaskStatus;
 use shoal_runtime::is_log_read;
 use tokio::time::Instant;
@@ -51,20 +51,20 @@ pub(crate) async fn release(node: &Node, task: &str) {
 
 /// Deletes a container and its interfaces, ports and mounts. Keeps the writable layer and the log.
 pub(crate) async fn release_run(node: &Node, task: &str) {
-    let (runtime, id) = (node.runtime.clone(), task.to_owned());
-    run_blocking(task, "container", move || runtime.delete(&id)).await;
+    let (owned, id) = (node.clone(), task.to_owned());
+    let delete = run_blocking(task, "container", move || {
+        let deleted = owned.runtime.delete(&id);
+        owned.volumes.release(&id);
+        log_failure(&id, "files", discard_dir(&owned.files_dir(&id)));
+        log_failure(&id, "secrets", remove_dir(&owned.payloads.task_dir(&id)));
+        deleted
+    });
+    let ((), detached) = tokio::join!(delete, node.network.detach(task));
+    log_failure(task, "interfaces", detached);
     node.log_shipper.container_stopped(task);
-    let (volumes, id) = (node.clone(), task.to_owned());
-    let released = span::spawn_blocking(move || volumes.volumes.release(&id)).await;
-    log_failure(task, "volume mounts", released);
     log_failure(task, "mounted images", image_mounts::release(node, task).await);
-    log_failure(task, "interfaces", node.network.detach(task).await);
     node.network.release_ports(task).await;
     node.ports.release(task);
-    for (what, dir) in [("files", node.files_dir(task)), ("secrets", node.payloads.task_dir(task))]
-    {
-        run_blocking(task, what, move || remove_dir(&dir)).await;
-    }
 }
 
 /// Deletes all remaining state of a task that is no longer assigned.
@@ -109,7 +109,7 @@ fn retain_or_remove_log(node: &Node, task: String, status: &TaskStatus) {
     if node.task_logs.retain(&task, status, SystemTime::now()) {
         return;
     }
-    let remove = move || log_failure(&task, "log", remove_dir(&dir));
+    let remove = move || log_failure(&task, "log", discard_dir(&dir));
     if !is_log_read(&log) {
         return remove();
     }
@@ -188,6 +188,11 @@ pub fn collect_garbage<'a>(
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(dir).into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+}
+
+/// Removes a directory without waiting for the disk to free its blocks.
+fn discard_dir(path: &Path) -> io::Result<()> {
+    reclaim::dir(path, || remove_dir(path))
 }
 
 fn remove_dir(path: &Path) -> io::Result<()> {

@@ -145,6 +145,23 @@ pub(super) fn created_version(task: &Task) -> u64 {
     task.meta.map_or(0, |meta| meta.created_version)
 }
 
+/// Returns whether a task that is being shut down leaves no data for a later task: it has no
+/// writable volumes, and its layer is about to be removed.
+pub(super) async fn leaves_no_data(node: &Node, task: &Task, desired: TaskState) -> bool {
+    let discards_layer = |successor: &Task| {
+        let is_task = |one: &Predecessor| one.task_id == task.id && !one.same_spec;
+        successor.desired_state() <= TaskState::Running
+            && successor.predecessors.iter().any(is_task)
+    };
+    if desired < TaskState::Remove && !super::all(node).iter().any(discards_layer) {
+        return false;
+    }
+    let Some(image) = super::container::image_of(node, &task.id).await else { return false };
+    // The owner of shared volumes may already be gone, and its volumes missing from the spec.
+    task.spec().volumes_from.is_empty()
+        && !container::has_writable_storage(task.spec().container(), &image.config)
+}
+
 /// Removes a finished task's writable layer if its desired state is `Remove`.
 pub(super) async fn release_layer(node: &Node, task: &Task, desired: TaskState) {
     if desired < TaskState::Remove {

@@ -62,7 +62,15 @@ pub(super) async fn run(
     desired: watch::Receiver<TaskState>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
-    let mut worker = Worker { node, task, networks, desired, status, was_never_healthy: false };
+    let mut worker = Worker {
+        node,
+        task,
+        networks,
+        desired,
+        status,
+        was_never_healthy: false,
+        leaves_data: true,
+    };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
         worker.node.reports.put(&worker.task.id, worker.status.clone());
@@ -77,8 +85,11 @@ pub(super) async fn run(
     };
     volume_files::restore_after(&node, &worker.task).await;
     worker.finish(outcome).await;
-    // Make the final status durable, because no manager may be reachable.
-    container::sync_in_background(node, id);
+    // Make the final status durable, because no manager may be reachable. Otherwise, the managers
+    // have already removed or replaced the task.
+    if worker.leaves_data {
+        container::sync_in_background(node, id);
+    }
 }
 
 struct Worker {
@@ -89,6 +100,8 @@ struct Worker {
     status: TaskStatus,
     /// Whether the task was reported as unhealthy and has not passed a single check.
     was_never_healthy: bool,
+    /// Whether anything that the task wrote is needed after it has stopped.
+    leaves_data: bool,
 }
 
 impl Worker {
@@ -144,7 +157,13 @@ impl Worker {
 
     fn publish(&self) {
         self.save();
-        self.node.reports.put(&self.task.id, self.status.clone());
+        let (reports, status) = (&self.node.reports, self.status.clone());
+        // The managers act on the desired state, on a started command and on a starting job.
+        let awaited = TaskState::Running.min(*self.desired.borrow());
+        match status.state() < awaited && status.pid == 0 && self.task.job_iteration == 0 {
+            true => reports.put_progress(&self.task.id, status),
+            false => reports.put(&self.task.id, status),
+        }
     }
 
     fn save(&self) {
@@ -175,7 +194,9 @@ impl Worker {
             return Err(TaskError::Shutdown);
         }
         // Clean up after an attempt that a crash interrupted.
-        cleanup::release(&self.node, &self.task.id).await;
+        if self.status.state() == TaskState::Ready || self.node.runtime.exists(&self.task.id) {
+            cleanup::release(&self.node, &self.task.id).await;
+        }
         self.report(TaskState::Accepted, "accepted");
         let image = self.spec().image;
         let shown = image_name::without_digest(&image);
@@ -441,6 +462,13 @@ impl Worker {
             tokio::select! {
                 () = node.ingress_drain.wait(&id, self.status.pid) => {}
                 () = host_shutdown::drain_deadline(&node) => {}
+            }
+            let desired = *self.desired.borrow();
+            if !self.is_host_stopping()
+                && Box::pin(storage_reuse::leaves_no_data(&node, &self.task, desired)).await
+            {
+                self.leaves_data = false;
+                node.runtime.defer_unmount(&id);
             }
         }
         match end {

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use shoal_files::{atomic, remove_tree};
+use shoal_files::{atomic, reclaim, remove_tree};
 
 use super::TaskLog;
 
@@ -17,8 +17,9 @@ pub(super) fn load(dir: &Path) -> Option<TaskLog> {
 
 /// Writes the record. Like the log itself, it is not synced, and a full disk fails no task.
 pub(super) fn save(dir: &Path, log: &TaskLog) {
-    let saved = fs::create_dir_all(dir)
-        .and_then(|()| atomic::replace_unsynced(&dir.join(RECORD), serde_json::to_vec(log)?));
+    let path = dir.join(RECORD);
+    let write = || atomic::replace_unsynced(&path, serde_json::to_vec(log)?);
+    let saved = fs::create_dir_all(dir).and_then(|()| reclaim::file(&path, write));
     if let Err(error) = saved {
         tracing::warn!(dir = %dir.display(), %error, "the log may not survive an agent restart");
     }
@@ -46,7 +47,7 @@ pub(super) fn size(dir: &Path) -> u64 {
 /// Keeps the lines in the last `bytes` bytes of a finished log. Deletes the directory if that is 0.
 pub(super) fn trim(dir: &Path, mut bytes: u64) -> io::Result<()> {
     if bytes == 0 {
-        return remove_tree(dir);
+        return reclaim::dir(dir, || remove_tree(dir));
     }
     for (path, size) in list(dir) {
         // A full disk has no space for the shortened copy.

@@ -63,7 +63,8 @@ pub(super) fn start_cancels_stalled_copy(fixture: &Fixture) {
 
 pub(super) fn layer_is_reusable_right_after_a_deferred_unmount(fixture: &Fixture) {
     for run in 1..=3 {
-        let count = ["sh", "-c", "echo >>/runs; n=0; while read x; do n=$((n+1)); done </runs; exit $n"];
+        let count =
+            ["sh", "-c", "echo >>/runs; n=0; while read x; do n=$((n+1)); done </runs; exit $n"];
         fixture.runtime.create("box", fixture.request("box", &count, |_| {})).unwrap();
         fixture.runtime.defer_unmount("box");
         fixture.runtime.start("box").unwrap();
