@@ -132,14 +132,17 @@ impl Tasks {
 
     async fn reconcile(&mut self, assignments: Vec<Assignments>) {
         let (epoch, was_encrypted) = (self.assigned.epoch, self.assigned.is_encrypted());
+        let own = self.node.id.to_string();
+        let was_private = self.assigned.is_private(&own);
         let blocked_metadata = self.assigned.blocks_cloud_metadata();
         assignments.into_iter().for_each(|one| self.assigned.update(one));
         self.assigned.merge_terminal_statuses(|task| self.node.statuses.status(task));
         self.store_payloads();
         // Once the node has reported that it encrypts, a reboot must not resume in plaintext.
-        // Neither must it open the cloud metadata service.
+        // Neither must it open the cloud metadata service, or the ports that a private node closed.
         let is_stricter = (self.assigned.is_encrypted() && !was_encrypted)
-            || (self.assigned.blocks_cloud_metadata() && !blocked_metadata);
+            || (self.assigned.blocks_cloud_metadata() && !blocked_metadata)
+            || (self.assigned.is_private(&own) && !was_private);
         if is_stricter && self.assigned.epoch == epoch {
             self.save();
             if let Err(error) = self.node.statuses.sync_assignments() {

@@ -10,7 +10,7 @@ use shoal_network::{OrdMap, OrdSet};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
     Assignments, ClusterVolume, Container, Endpoint, IngressSettings, Network, Payload, Peer,
-    PortSpec, ProxyCertificate, ServiceFrontend, Task, TaskStatus, VolumeStep,
+    PortSpec, ProxyCertificate, PublishMode, ServiceFrontend, Task, TaskStatus, VolumeStep,
 };
 
 pub(super) use files::AssignmentFiles;
@@ -77,13 +77,31 @@ impl Assigned {
         self.peers.values().next().is_some_and(|peer| peer.block_cloud_metadata)
     }
 
-    /// Returns a service and its published port that overlaps `wanted`.
-    pub(crate) fn publisher(&self, wanted: &PortSpec) -> Option<(&ServiceFrontend, &PortSpec)> {
+    /// Returns whether the node `own` leaves ingress ports and the HTTP ingress to edge nodes.
+    pub(crate) fn is_private(&self, own: &str) -> bool {
+        self.peers.get(own).is_some_and(|peer| peer.private)
+    }
+
+    /// Returns whether a service's `port` applies to the node `own`.
+    pub(crate) fn may_open(&self, own: &str, port: &PortSpec) -> bool {
+        port.mode() == PublishMode::Host || !self.is_private(own)
+    }
+
+    /// Returns a service and its published port that overlaps `wanted` on the node `own`.
+    pub(crate) fn publisher(
+        &self,
+        own: &str,
+        wanted: &PortSpec,
+    ) -> Option<(&ServiceFrontend, &PortSpec)> {
         let (first, last) = port_blocks(wanted).into_inner();
         let mut nearby = self.publishers.range((first, String::new())..(last + 1, String::new()));
         nearby.find_map(|(_, id)| {
             let service = self.frontends.get(id)?.as_ref();
-            Some((service, numbered_ports(service).find(|port| port.overlaps(wanted))?))
+            Some((
+                service,
+                numbered_ports(service)
+                    .find(|port| port.overlaps(wanted) && self.may_open(own, port))?,
+            ))
         })
     }
 

@@ -163,11 +163,12 @@ impl Ports {
         }
         let _guard = self.allocating.lock().await;
         let numbered = || wanted.iter().filter(|port| port.published_port != 0);
-        let of_containers = UsedPorts::by_others(&self.allocations.lock(), Arc::default(), owner);
+        let own = node.id.to_string();
+        let used = |assigned| UsedPorts::by_others(&self.allocations.lock(), assigned, &own, owner);
+        let of_containers = used(Arc::default());
         let deadline = Instant::now() + SERVICE_REMOVAL_TIMEOUT;
         let mut taken = loop {
-            let taken =
-                UsedPorts::by_others(&self.allocations.lock(), node.statuses.assignments(), owner);
+            let taken = used(node.statuses.assignments());
             let checked = numbered().try_for_each(|one| {
                 let was_its_own = before.iter().any(|own| own.overlaps(one));
                 if was_its_own { &of_containers } else { &taken }.check(one)
@@ -247,11 +248,18 @@ struct UsedPorts {
     /// Ports with the IDs of their containers.
     containers: Vec<(String, PortSpec)>,
     assigned: Arc<Assigned>,
+    /// ID of this node.
+    node: String,
 }
 
 impl UsedPorts {
-    fn by_others(allocations: &Allocations, assigned: Arc<Assigned>, owner: &str) -> Self {
-        let mut taken = Self { containers: Vec::new(), assigned };
+    fn by_others(
+        allocations: &Allocations,
+        assigned: Arc<Assigned>,
+        node: &str,
+        owner: &str,
+    ) -> Self {
+        let mut taken = Self { containers: Vec::new(), assigned, node: node.to_owned() };
         for (id, ports) in allocations.iter().filter(|(id, _)| *id != owner) {
             ports.iter().for_each(|one| taken.add(id, one));
         }
@@ -266,7 +274,7 @@ impl UsedPorts {
         if let Some((id, port)) = self.containers.iter().find(|(_, port)| port.overlaps(wanted)) {
             return Some((Publisher::Container(id.clone()), port));
         }
-        let (service, port) = self.assigned.publisher(wanted)?;
+        let (service, port) = self.assigned.publisher(&self.node, wanted)?;
         Some((Publisher::Service(service.name.clone()), port))
     }
 
@@ -341,7 +349,7 @@ mod tests {
             ("other".to_owned(), vec![port(32_769)]),
         ]);
         let services = assigned("web", vec![port(32_770), port(0)]);
-        let mut taken = UsedPorts::by_others(&allocations, services, "own");
+        let mut taken = UsedPorts::by_others(&allocations, services, "node", "own");
         assert_eq!(first(&taken, &port(0)), Some(32_768), "the owner's previous port is reusable");
         taken.add("own", &port(32_768));
         assert_eq!(
@@ -361,7 +369,7 @@ mod tests {
     fn picks_first_free_port_in_range() {
         let allocations = Allocations::from([("other".to_owned(), vec![port(8000)])]);
         let wanted = |to| PortSpec { published_from: 8000, published_to: to, ..port(0) };
-        let taken = UsedPorts::by_others(&allocations, Arc::default(), "own");
+        let taken = UsedPorts::by_others(&allocations, Arc::default(), "node", "own");
         let free =
             |to| -> Vec<u32> { taken.free(&wanted(to)).map(|one| one.published_port).collect() };
         assert_eq!((free(8002), free(8000)), (vec![8001, 8002], vec![]));

@@ -33,7 +33,9 @@ pub(super) async fn claim_ports(
     task: &Task,
     ports: &[PortSpec],
 ) -> Result<(), NetworkError> {
-    let ports: Vec<_> = ports.iter().filter_map(port).collect();
+    let (assigned, own) = (node.statuses.assignments(), node.id.to_string());
+    let ports: Vec<_> =
+        ports.iter().filter(|one| assigned.may_open(&own, one)).filter_map(port).collect();
     node.network.claim_ports(&task.id, &assignments::port_holder(task), &ports).await
 }
 

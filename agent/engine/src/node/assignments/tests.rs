@@ -151,7 +151,11 @@ fn finds_the_publisher_of_overlapping_port_ranges() {
     for (first, extra, is_taken) in
         [(80, 0, false), (1, 998, false), (1, 999, true), (1500, 0, true), (1501, 0, false)]
     {
-        assert_eq!(assigned.publisher(&range(first, extra)).is_some(), is_taken, "{first}+{extra}");
+        assert_eq!(
+            assigned.publisher("", &range(first, extra)).is_some(),
+            is_taken,
+            "{first}+{extra}"
+        );
     }
     assigned.apply(Change::RemoveFrontend(String::new()));
     assert_eq!(assigned, Assigned::default());

@@ -16,11 +16,6 @@ use crate::container::{self, etc_files};
 use crate::node::{Assigned, port};
 
 impl Assigned {
-    /// Returns whether the node `own` leaves ingress ports and the HTTP ingress to edge nodes.
-    pub(super) fn is_private(&self, own: &str) -> bool {
-        self.peers.get(own).is_some_and(|peer| peer.private)
-    }
-
     /// Returns the overlay with the given routes. `nodes` holds the peers' addresses by node ID.
     pub(super) fn overlay(
         &self,
