@@ -19,10 +19,9 @@ use shoal_network::{
 
 use crate::bench_results::Figure;
 
-/// With 10,000 services, `nft` exceeds its timeout (docs/internals/scalability.md).
-const SIZES: [u32; 4] = [10, 100, 1_000, 3_000];
+const SIZES: [u32; 5] = [10, 100, 1_000, 3_000, 10_000];
 const ENDPOINTS: u32 = 5;
-const RUNS: usize = 9;
+const RUNS: usize = 101;
 
 fn address(number: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 64, 0, 0)) + 2 + number)
@@ -73,7 +72,7 @@ fn desired(services: u32) -> Desired {
             internal: false,
             lan: None,
         }],
-        services: (0..services).map(service).collect(),
+        services: Service::by_id((0..services).map(service)),
         ..Desired::default()
     }
 }
@@ -110,7 +109,7 @@ async fn measure() {
         for run in 0..RUNS {
             let mut reduced = all.clone();
             let number = (run * 7919) % reduced.services.len();
-            reduced.services[number].endpoints.pop();
+            reduced.service_mut(&format!("s{number}")).unwrap().endpoints.pop();
             removals.push(timed(&engine, &reduced).await);
             additions.push(timed(&engine, &all).await);
         }

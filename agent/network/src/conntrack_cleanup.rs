@@ -17,12 +17,13 @@
 //! - its masquerade port has since been published, so that it would receive client traffic;
 //! - a server started it from its own port before that port was published.
 
+mod census;
 mod destinations;
 mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -30,14 +31,16 @@ use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-pub(crate) use self::destinations::Destinations;
+use self::census::Census;
+pub(crate) use self::destinations::{DestinationIndex, Destinations};
 use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey, TableUsage};
+use crate::model::collections::only_in;
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
 use crate::model::port_range::PortRange;
 
-/// Maximum number of addresses to query with filtered dumps. Beyond this, one full dump is cheaper.
-const MAX_FILTERED_DUMPS: usize = 8;
+/// Maximum number of filtered dumps in one cleanup. Beyond this, one full dump is cheaper.
+const MAX_FILTERED_DUMPS: usize = 16;
 /// Every dump walks all hash buckets, even empty ones, which costs about as much as reading this
 /// many entries.
 const ENTRIES_PER_DUMP: usize = 1000;
@@ -56,7 +59,7 @@ pub(crate) struct FlowCleaner {
 struct Shared {
     state: Mutex<State>,
     wake: Notify,
-    /// Held while the flows of exited containers are deleted. The socket stays open, because closing
+    /// Held while flows are deleted. The socket stays open, because closing
     /// it right after a firewall change blocks for about 15 ms.
     cleanup_lock: Mutex<Option<Conntrack>>,
     /// Set after warning that the kernel cannot abort connections.
@@ -79,14 +82,17 @@ impl Default for ScanScope {
 
 impl ScanScope {
     fn add(&mut self, more: Self) {
-        *self = match (std::mem::take(self), more) {
-            (Self::Addresses(some), Self::Addresses(more))
-                if some.len() + more.len() <= MAX_FILTERED_DUMPS =>
-            {
-                Self::Addresses(&some | &more)
-            }
-            _ => Self::All,
-        };
+        match (&mut *self, more) {
+            (Self::Addresses(some), Self::Addresses(more)) => some.extend(more),
+            _ => *self = Self::All,
+        }
+    }
+
+    fn includes(&self, flow: &Flow) -> bool {
+        match self {
+            Self::Addresses(addresses) => addresses.contains(&flow.to),
+            Self::All => true,
+        }
     }
 
     fn is_none(&self) -> bool {
@@ -113,9 +119,18 @@ struct State {
     addresses: BTreeSet<IpAddr>,
     /// Whether all containers from the previous run are known.
     is_recovered: bool,
+    census: Census,
+    /// Whether the pending cleanup follows a failed node or a change of published ports.
+    is_urgent: bool,
 }
 
 impl State {
+    /// Returns the time until which the pending cleanup may wait, or `None` if it is urgent.
+    fn deadline(&self) -> Option<Instant> {
+        let ScanScope::Addresses(addresses) = &self.scan else { return None };
+        self.census.deadline(addresses.iter().chain(&self.exited)).filter(|_| !self.is_urgent)
+    }
+
     fn is_on_network(&self, address: &IpAddr) -> bool {
         self.destinations
             .subnets
@@ -154,6 +169,9 @@ impl FlowCleaner {
     pub(crate) async fn run(self) {
         loop {
             self.shared.wake.notified().await;
+            while let Some(deadline) = self.deadline().filter(|time| *time > Instant::now()) {
+                let _ = tokio::time::timeout_at(deadline.into(), self.shared.wake.notified()).await;
+            }
             let (flows, started) = (self.clone(), Instant::now());
             // On failure, the entries eventually expire.
             match shoal_spawn::blocking(move || flows.clean_up()).await {
@@ -167,6 +185,10 @@ impl FlowCleaner {
         }
     }
 
+    fn deadline(&self) -> Option<Instant> {
+        self.state().deadline()
+    }
+
     pub(crate) fn update(&self, destinations: Destinations) {
         let mut state = self.state();
         let state = &mut *state;
@@ -177,6 +199,8 @@ impl FlowCleaner {
         state.unpublished.retain(|mapping| !state.destinations.streams.contains(mapping));
         state.unpublished.extend(state.destinations.unpublished_since(&before));
         state.exited.extend(state.destinations.exited_since(&before));
+        state.is_urgent |= !state.unpublished.is_empty()
+            || only_in(&before.udp_mappings, &state.destinations.udp_mappings).next().is_some();
         if let ScanScope::Addresses(destinations) = &mut lost {
             destinations.retain(|address| !state.exited.contains(address));
         }
@@ -200,7 +224,7 @@ impl FlowCleaner {
         let mut state = self.state();
         let State { destinations, exited, is_recovered, .. } = &mut *state;
         exited.extend(
-            addresses.filter(|one| *is_recovered && !destinations.containers.contains(one)),
+            addresses.filter(|one| *is_recovered && !destinations.containers.contains(*one)),
         );
         if !exited.is_empty() {
             self.shared.wake.notify_one();
@@ -223,6 +247,7 @@ impl FlowCleaner {
     pub(crate) fn mark_unreachable(&self, containers: &BTreeSet<IpAddr>) {
         let mut state = self.state();
         state.unreachable.extend(containers);
+        state.is_urgent = true;
         state.scan.add(ScanScope::Addresses(containers.clone()));
         drop(state);
         self.shared.wake.notify_one();
@@ -282,13 +307,14 @@ impl FlowCleaner {
             if !state.is_recovered {
                 return Ok(0);
             }
+            state.is_urgent = false;
             (
                 std::mem::take(&mut state.scan),
                 state.removed_subnets.clone(),
                 state.unpublished.clone(),
             )
         };
-        let deleted = self.delete_exited().and_then(|sent| Ok(sent + self.delete_stale(&scan)?));
+        let deleted = self.sweep(&scan);
         let mut state = self.state();
         match &deleted {
             Ok(_) => {
@@ -306,18 +332,21 @@ impl FlowCleaner {
     pub(crate) async fn flush_reassigned(&self) {
         let is_taken_over = {
             let state = self.state();
-            let own = state.destinations.local.iter().map(|(address, _)| address);
-            own.chain(&state.destinations.remote).any(|address| state.exited.contains(address))
+            let Destinations { local, remote, .. } = &state.destinations;
+            local.iter().any(|(address, _)| state.exited.contains(address))
+                || state.exited.iter().any(|address| remote.contains(address))
         };
         let flows = self.clone();
         if is_taken_over
-            && let Ok(Err(error)) = shoal_spawn::blocking(move || flows.delete_exited()).await
+            && let Ok(Err(error)) =
+                shoal_spawn::blocking(move || flows.sweep(&ScanScope::default())).await
         {
             tracing::warn!(%error, "cannot delete conntrack entries of the previous container with this address");
         }
     }
 
-    fn delete_exited(&self) -> io::Result<usize> {
+    /// Deletes the flows of exited containers and the stale flows in `scan`. Returns their number.
+    fn sweep(&self, scan: &ScanScope) -> io::Result<usize> {
         let mut socket = self.shared.cleanup_lock.lock();
         let exited = self.state().exited.clone();
         let peers = exited.iter().filter(|address| self.state().is_on_network(address));
@@ -327,58 +356,59 @@ impl FlowCleaner {
             });
         }
         let deleted = socket.take().map_or_else(Conntrack::open, Ok).and_then(|conntrack| {
+            if *scan == ScanScope::All {
+                let addresses =
+                    crate::kernel::link::host_addresses(|_| true).map_err(io::Error::other)?;
+                self.state().addresses = addresses;
+            }
+            let count = self.sweep_family(&conntrack, Family::V4, &exited, scan)?
+                + self.sweep_family(&conntrack, Family::V6, &exited, scan)?;
             // After an error, the socket may hold unread responses.
-            delete_all_for(&conntrack, &exited).inspect(|_| *socket = Some(conntrack))
+            *socket = Some(conntrack);
+            Ok(count)
         });
         // Do not retry after a failure, because the addresses may have new owners by then.
         self.state().exited.retain(|address| !exited.contains(address));
         deleted
     }
 
-    fn delete_stale(&self, scan: &ScanScope) -> io::Result<usize> {
-        if scan.is_none() {
-            return Ok(0);
-        }
-        let conntrack = Conntrack::open()?;
-        if *scan == ScanScope::All {
-            let addresses =
-                crate::kernel::link::host_addresses(|_| true).map_err(io::Error::other)?;
-            self.state().addresses = addresses;
-        }
-        let mut count = 0;
-        for family in [Family::V4, Family::V6] {
-            let has_some = {
-                let state = self.state();
-                let mut subnets = state.destinations.subnets.iter().chain(&state.removed_subnets);
-                subnets.any(|subnet| family.has(subnet.addr()))
-            };
-            match scan {
-                _ if !has_some => {}
-                ScanScope::All => count += self.delete_stale_matching(&conntrack, family, None)?,
-                ScanScope::Addresses(destinations) => {
-                    for which in dump_filters(family, destinations, &[FlowFilter::To]) {
-                        count += self.delete_stale_matching(&conntrack, family, which)?;
-                    }
-                }
-            }
-        }
-        Ok(count)
-    }
-
-    fn delete_stale_matching(
+    fn sweep_family(
         &self,
         conntrack: &Conntrack,
         family: Family,
-        which: Option<FlowFilter>,
+        exited: &BTreeSet<IpAddr>,
+        scan: &ScanScope,
     ) -> io::Result<usize> {
+        let has_subnets = {
+            let state = self.state();
+            let mut subnets = state.destinations.subnets.iter().chain(&state.removed_subnets);
+            subnets.any(|subnet| family.has(subnet.addr()))
+        };
+        let scan = if has_subnets { scan } else { &ScanScope::default() };
+        let has_exited = |flow: &Flow| {
+            exited.contains(&flow.from) && !flow.is_foreign || exited.contains(&flow.to)
+        };
+        let is_stale = |flow: &Flow| {
+            has_exited(flow) || scan.includes(flow) && !self.state().should_keep(flow)
+        };
+        let containers = self.state().destinations.containers.clone();
         let mut found = Vec::new();
-        conntrack.for_each(family, which, |flow, name| {
-            if !self.state().should_keep(&flow) {
-                found.push((flow, name));
+        for which in dump_filters(family, exited, scan) {
+            let (started, mut with_flows) = (Instant::now(), BTreeSet::new());
+            conntrack.for_each(family, which, |flow, name| {
+                with_flows.extend(
+                    [flow.from, flow.to].into_iter().filter(|one| containers.contains(one)),
+                );
+                if is_stale(&flow) {
+                    found.push((flow, name));
+                }
+            })?;
+            if which.is_none() {
+                self.state().census.record(family, with_flows, started, started.elapsed());
             }
-        })?;
+        }
         // Check again, because the state may have changed during the dump.
-        found.retain(|(flow, _)| !self.state().should_keep(flow));
+        found.retain(|(flow, _)| is_stale(flow));
         found.iter().try_for_each(|(_, name)| conntrack.delete(family, name))?;
         Ok(found.len())
     }
@@ -395,49 +425,29 @@ pub(crate) fn udp_source_ports() -> io::Result<BTreeSet<u16>> {
     Ok(ports)
 }
 
-/// Returns the dump filters needed to find the flows of `addresses` at each of `ends`. A `None`
-/// entry means a full dump.
+/// Returns the dumps that find the flows of `exited` and those in `scan`. `None` is a full dump.
 fn dump_filters(
     family: Family,
-    addresses: &BTreeSet<IpAddr>,
-    ends: &[fn(Ipv4Addr) -> FlowFilter],
+    exited: &BTreeSet<IpAddr>,
+    scan: &ScanScope,
 ) -> Vec<Option<FlowFilter>> {
-    let own = addresses.iter().filter(|address| family.has(**address));
-    let each = own.map(|address| match address {
-        IpAddr::V4(four) => Some(*four),
-        IpAddr::V6(_) => None,
-    });
-    let is_cheaper = |each: &Vec<Ipv4Addr>| {
-        let extra_dumps = (each.len() * ends.len()).saturating_sub(1);
-        let is_large = |table: TableUsage| table.used > extra_dumps * ENTRIES_PER_DUMP;
-        extra_dumps == 0
-            || each.len() <= MAX_FILTERED_DUMPS && TableUsage::read().is_none_or(is_large)
+    let entries = TableUsage::read().map_or(usize::MAX, |table| table.used);
+    let scanned = match scan {
+        _ if entries == 0 => return Vec::new(),
+        ScanScope::All => return vec![None],
+        ScanScope::Addresses(addresses) => addresses,
     };
-    match each.collect::<Option<Vec<_>>>().filter(is_cheaper) {
-        Some(each) => {
-            ends.iter().flat_map(|end| each.iter().map(|address| Some(end(*address)))).collect()
-        }
-        None => vec![None],
-    }
-}
-
-/// Deletes all flows from or to these addresses and returns their number.
-fn delete_all_for(conntrack: &Conntrack, exited: &BTreeSet<IpAddr>) -> io::Result<usize> {
-    if TableUsage::read().is_some_and(|table| table.used == 0) {
-        return Ok(0);
-    }
-    let mut found = Vec::new();
-    for family in [Family::V4, Family::V6] {
-        for which in dump_filters(family, exited, &[FlowFilter::From, FlowFilter::To]) {
-            conntrack.for_each(family, which, |flow, name| {
-                if exited.contains(&flow.from) && !flow.is_foreign || exited.contains(&flow.to) {
-                    found.push((family, name));
-                }
-            })?;
+    let mut filters = Vec::new();
+    for address in exited.union(scanned).filter(|address| family.has(**address)) {
+        let IpAddr::V4(ipv4) = *address else { return vec![None] };
+        filters.push(Some(FlowFilter::To(ipv4)));
+        if exited.contains(address) {
+            filters.push(Some(FlowFilter::From(ipv4)));
         }
     }
-    found.iter().try_for_each(|(family, name)| conntrack.delete(*family, name))?;
-    Ok(found.len())
+    let is_cheaper =
+        filters.len() <= MAX_FILTERED_DUMPS && entries > filters.len() * ENTRIES_PER_DUMP;
+    if is_cheaper { filters } else { vec![None] }
 }
 
 #[cfg(test)]
@@ -445,8 +455,8 @@ mod tests {
     use super::*;
     use crate::model::desired::Protocol;
 
-    fn set(addresses: &[u8]) -> BTreeSet<IpAddr> {
-        addresses.iter().map(|last| Ipv4Addr::new(10, 0, 0, *last).into()).collect()
+    fn set<C: FromIterator<IpAddr>>(addresses: &[u8]) -> C {
+        addresses.iter().map(|last| IpAddr::from([10, 0, 0, *last])).collect()
     }
 
     /// Returns a state in which .5 accepts connections, .6 is stopping, .7 is on an unresponsive
@@ -573,9 +583,10 @@ mod tests {
     fn scans_only_removed_destinations() {
         let now = state().destinations;
         assert!(now.stale_since(&now).is_none());
-        let without = |gone: &[u8]| {
-            let stays = &now.containers - &set(gone);
-            Destinations { endpoints: &now.endpoints & &stays, containers: stays, ..now.clone() }
+        let without = |gone: &[u8]| Destinations {
+            endpoints: now.endpoints.clone().relative_complement(set(gone)),
+            containers: now.containers.clone().relative_complement(set(gone)),
+            ..now.clone()
         };
         assert!(now.stale_since(&without(&[5])).is_none(), "adding an endpoint needs no scan");
         assert_eq!(without(&[5]).stale_since(&now), ScanScope::Addresses(set(&[5])));
@@ -592,9 +603,21 @@ mod tests {
         scan.add(ScanScope::Addresses(set(&[1, 2, 3])));
         scan.add(ScanScope::Addresses(set(&[3, 4])));
         assert_eq!(scan, ScanScope::Addresses(set(&[1, 2, 3, 4])));
-        scan.add(ScanScope::Addresses(
-            (10..20).map(|last| IpAddr::from([10, 0, 0, last])).collect(),
-        ));
-        assert_eq!(scan, ScanScope::All, "a full scan is cheaper");
+    }
+
+    #[test]
+    fn postpones_cleanup_only_for_containers_without_flows() {
+        let (flows, now) = (FlowCleaner::default(), Instant::now());
+        flows.mark_exited(set(&[6]));
+        assert_eq!(flows.deadline(), None, "nothing is known about the flows");
+        flows.state().census.record(Family::V4, set(&[5]), now, Duration::from_secs(1));
+        assert_eq!(flows.deadline(), Some(now + Duration::from_secs(3)));
+        for scan in [ScanScope::All, ScanScope::Addresses(set(&[5, 7]))] {
+            flows.state().scan = scan;
+            assert_eq!(flows.deadline(), None);
+        }
+        flows.state().scan = ScanScope::default();
+        flows.mark_unreachable(&set(&[7]));
+        assert_eq!(flows.deadline(), None, "a failover does not wait");
     }
 }

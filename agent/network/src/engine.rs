@@ -36,7 +36,7 @@ use tokio::sync::{Mutex, MutexGuard, OnceCell, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::conntrack_cleanup::{Destinations, FlowCleaner};
+use crate::conntrack_cleanup::{DestinationIndex, FlowCleaner};
 use crate::endpoint::antispoof::{Antispoof, LoadClassifier};
 use crate::endpoint::guard::Guard;
 use crate::endpoint::switch::Switch;
@@ -47,7 +47,10 @@ use crate::kernel::namespace::AddressEvents;
 use crate::kernel::route_events::RouteEvents;
 use crate::kernel::{link, sysctl};
 use crate::model::desired::{Desired, Network, Peer, PublishedPort};
-use crate::model::firewall::{Device, Family, FirewallModel, HostState};
+use crate::model::effective::EffectiveState;
+use crate::model::firewall::{
+    Device, Family, FirewallModel, FirewallModels, HostState, ServiceSnapshot,
+};
 use crate::model::lan::{self, DnsLeases};
 use crate::model::name::InstanceNames;
 use crate::model::port_holders::PortHolder;
@@ -155,7 +158,10 @@ struct Applied {
     host: HostState,
     forwarded_ports: ForwardedPorts,
     address_owners: AddressOwners,
-    history: Persisted<EndpointHistory>,
+    history: EndpointHistory,
+    effective: EffectiveState,
+    models: FirewallModels,
+    destinations: DestinationIndex,
     /// Time of the next attempt to open ports that were in use, or to set up the tunnel.
     next_retry: Option<Instant>,
     /// The last applied state. `None` until the first apply, although rules from a previous run may
@@ -176,8 +182,8 @@ struct Applied {
     is_forwarding: bool,
     /// Advertised peer addresses that cannot belong to another host.
     invalid_peers: BTreeSet<Ipv4Addr>,
-    /// Whether the guard's routing rule may be installed.
-    has_guard_rule: bool,
+    /// Whether the guard's routing rule is installed, if that is known.
+    has_guard_rule: Option<bool>,
     /// Index of the overlay interface on which the guard was last installed.
     guarded_overlay: Option<u32>,
     /// Whether the veths of older releases have received the guard.
@@ -234,7 +240,10 @@ impl Engine {
                 host: HostState::default(),
                 forwarded_ports: ForwardedPorts::open(&config.state_dir),
                 address_owners: AddressOwners::open(config.state_dir.join("holders")),
-                history: Persisted::open(config.state_dir.join("history")),
+                history: EndpointHistory::open(&config.state_dir),
+                effective: EffectiveState::default(),
+                models: FirewallModels::default(),
+                destinations: DestinationIndex::default(),
                 next_retry: None,
                 desired: None,
                 next_check: None,
@@ -246,7 +255,7 @@ impl Engine {
                 has_rules: true,
                 is_forwarding: false,
                 invalid_peers: BTreeSet::new(),
-                has_guard_rule: true,
+                has_guard_rule: None,
                 guarded_overlay: None,
                 are_veths_guarded: Persisted::open(config.state_dir.join("guarded")),
             }),
@@ -320,9 +329,10 @@ impl Engine {
 
     async fn reconcile(
         &self,
-        mut applied: MutexGuard<'_, Applied>,
+        mut lock: MutexGuard<'_, Applied>,
         desired: Arc<Desired>,
     ) -> Result<ApplyReport, NetworkError> {
+        let applied = &mut *lock;
         let networks: BTreeSet<String> =
             desired.networks.iter().map(|one| one.id.clone()).collect();
         self.shared.applied_networks.send_modify(|ids| ids.retain(|id| networks.contains(id)));
@@ -340,11 +350,14 @@ impl Engine {
         // Peer addresses are self-reported, so an invalid one must affect only that peer. Gateway
         // addresses count as local even while they are missing from the interface.
         let peers = desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied());
-        let mut invalid_peers = link::invalid_peer_addresses(peers.clone())?;
-        invalid_peers.extend(peers.filter(|peer| {
-            desired.networks.iter().any(|one| one.lan.is_none() && one.gateway == *peer)
-        }));
-        let valid = desired.without_nodes(&invalid_peers);
+        let mut invalid_peers = applied.overlay.own_addresses.invalid_peers(peers)?;
+        let mut valid = Desired::clone(&desired);
+        if let Some(overlay) = &mut valid.overlay {
+            let gateways =
+                desired.networks.iter().filter(|one| one.lan.is_none()).map(|one| one.gateway);
+            invalid_peers.extend(gateways.filter(|gateway| overlay.peers.contains_key(gateway)));
+            overlay.peers.retain(|peer, _| !invalid_peers.contains(peer));
+        }
         if applied.invalid_peers != invalid_peers {
             let finding = |peer| {
                 shoal_findings::HostCheck::Network.warning(
@@ -357,9 +370,9 @@ impl Engine {
         }
         let marks = applied.overlay.assign_marks(valid.overlay.as_ref())?.clone();
         let unreachable = &applied.host.unreachable | &valid.peers_without_key();
-        let reachable = valid.without_endpoints_on(&unreachable).with_fallback_endpoints();
+        let reachable = applied.effective.update(&valid, &applied.invalid_peers, &unreachable);
         // The tunnel binds its port first, so that no service can take it by publishing it.
-        let tunnel_error = self.apply_encryption(&mut applied, &valid).await?;
+        let tunnel_error = self.apply_encryption(applied, &valid).await?;
         // Bind ports before applying rules, so that the rules do not hijack a port that another
         // process uses.
         let mut proxy = self.shared.proxy.lock().await;
@@ -367,9 +380,12 @@ impl Engine {
         applied.host.idle_ports = proxy.idle_ports();
         applied.host.dns.clone_from(proxy.dns_fallback_ports());
         drop(proxy);
-        let ports = self.record_ports(&mut applied, outcome);
+        let ports = self.record_ports(applied, outcome);
         applied.host.private_addr = valid.overlay.as_ref().and_then(|overlay| {
-            link::address_behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
+            applied
+                .overlay
+                .own_addresses
+                .behind_nat(overlay.local_addr, *overlay.peers.keys().next()?)
         });
         applied.host.reserved = sysctl::reserved_ports();
         applied.host.first_local_port = sysctl::first_local_port();
@@ -377,10 +393,9 @@ impl Engine {
         applied.next_retry = lacks_port.then(|| Instant::now() + PORT_RETRY_INTERVAL);
         let reassigned = applied.address_owners.update(&valid);
         self.shared.flows.mark_exited(reassigned);
-        let history = applied.history.get().updated(&valid, SystemTime::now());
-        applied.host.stale_endpoints = history.stale_endpoints(&valid);
-        applied.history.set(history);
-        let mut views = FirewallModel::all(&reachable, &marks, &applied.host);
+        applied.history.update(&valid, SystemTime::now());
+        applied.host.stale_endpoints = applied.history.stale_endpoints(&valid);
+        let mut views = applied.models.update(&reachable, &marks, &applied.host);
         // A node without networks has an overlay too, so that its paths can be checked.
         let others = valid.overlay.as_ref();
         let Shared { netlink, names, .. } = &*self.shared;
@@ -396,19 +411,20 @@ impl Engine {
         if applied.overlay.lacks_device() || tunnel_error.is_some() {
             applied.next_retry = Some(Instant::now() + PORT_RETRY_INTERVAL);
         }
-        let traffic = host_firewall::traffic_of(&reachable, &views, &applied.host);
-        self.apply_rules(&mut applied, &views, traffic).await?;
-        self.ensure_guard(&mut applied).await?;
+        self.shared.traffic.lock().proxied.update(ServiceSnapshot::new(&reachable, &applied.host));
+        let traffic = host_firewall::traffic_of(&reachable, &views);
+        self.apply_rules(applied, &views, traffic).await?;
+        self.ensure_guard(applied).await?;
         if !removed.is_empty() {
             self.ensure_gateways(&desired.networks).await?;
         }
         applied.desired = Some(Arc::clone(&desired));
         applied.are_routes_verified = false;
-        self.report_encryption(&applied);
+        self.report_encryption(applied);
         self.shared.applied_networks.send_replace(networks);
         applied.is_forwarding =
             views.iter().any(|view| !view.balancers.is_empty() || view.http_backends.is_some());
-        self.shared.flows.update(Destinations::new(&reachable, &views));
+        self.shared.flows.update(applied.destinations.update(&reachable, &views));
         self.shared.flows.flush_reassigned().await;
         let peers = others
             .filter(|_| !desired.networks.is_empty())
@@ -416,7 +432,7 @@ impl Engine {
             .unwrap_or_default();
         let changed = |known: &mut _| std::mem::replace(known, peers.clone()) != peers;
         self.shared.peers.send_if_modified(changed);
-        drop(applied);
+        drop(lock);
         acknowledgement.received().await;
         Ok(ApplyReport { ports, overlay })
     }
@@ -494,9 +510,9 @@ impl Engine {
             repaired |= sysctl::enable_forwarding(&config.state_dir, Family::V6)?;
             sysctl::enable_ipv6(&anchor)?;
         }
-        let wanted: Vec<IpNet> = networks.iter().flat_map(Network::gateways).collect();
-        let present = link::addresses(netlink, index).await?;
-        for address in wanted.iter().filter(|address| !present.contains(address)) {
+        let wanted: BTreeSet<IpNet> = networks.iter().flat_map(Network::gateways).collect();
+        let present = BTreeSet::from_iter(link::addresses(netlink, index).await?);
+        for address in wanted.difference(&present) {
             link::add_address(netlink, index, *address).await?;
             repaired = true;
         }
@@ -571,8 +587,7 @@ impl Engine {
             return;
         }
         // Stop rejecting connections to the ports, which another process may now bind.
-        let has_tried =
-            self.update_observed(|host| host.idle_ports.retain(|port| idle.contains(port))).await;
+        let has_tried = self.update_observed(|host| host.idle_ports = idle).await;
         if !has_tried {
             // Another service may be waiting for a released port.
             self.retry_ports(|_| true).await;

@@ -9,6 +9,7 @@ pub(crate) mod ebpf;
 pub(crate) mod link;
 pub(crate) mod namespace;
 pub(crate) mod netlink;
+pub(crate) mod own_addresses;
 pub(crate) mod port_owner;
 pub(crate) mod route_events;
 pub(crate) mod rtnl;

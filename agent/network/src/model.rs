@@ -5,6 +5,7 @@
 pub(crate) mod collections;
 pub(crate) mod conntrack_marks;
 pub(crate) mod desired;
+pub(crate) mod effective;
 pub(crate) mod encryption;
 pub(crate) mod firewall;
 pub(crate) mod lan;
@@ -15,6 +16,8 @@ pub(crate) mod port_index;
 pub(crate) mod port_range;
 pub(crate) mod session_affinity;
 pub(crate) mod switch_port;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod traffic;
 
 /// DNS listening port on the gateway addresses. Port 53 is left to the host. The port must be

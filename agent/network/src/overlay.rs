@@ -12,6 +12,7 @@
 
 mod peer;
 mod route_check;
+mod route_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +27,9 @@ use rtnetlink::{Handle, IpVersion, LinkVxlan};
 use shoal_proto::net::NODE_SUBNET;
 
 use crate::error::NetworkError;
+use crate::kernel::own_addresses::OwnAddresses;
 use crate::kernel::{link, namespace, sysctl};
+use crate::model::collections::{OrdMap, map_changes, set_entry};
 use crate::model::desired::Overlay as Desired;
 use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name;
@@ -37,6 +40,7 @@ use peer::{
     remove_peer, remove_return_route, remove_route, remove_rules, routes,
 };
 use route_check::RoutingEntry;
+use route_table::RouteTable;
 
 /// Shoal's VXLAN network identifier.
 const VNI: u32 = 2377;
@@ -85,7 +89,7 @@ pub(crate) struct Overlay {
     local_addr: Option<Ipv4Addr>,
     peers: BTreeSet<Ipv4Addr>,
     /// Routes to remote containers and to the overlay addresses of peers.
-    routes: BTreeMap<IpAddr, NextHop>,
+    routes: OrdMap<IpAddr, NextHop>,
     /// Reduced path MTUs of the return routes, by node.
     path_mtus: BTreeMap<Ipv4Addr, u32>,
     /// Whether the peers also have IPv6 entries.
@@ -100,6 +104,10 @@ pub(crate) struct Overlay {
     has_rules: bool,
     /// Number of drift checks so far.
     checks: u32,
+    /// Whether the last drift check found all routes, and the kernel has announced no change since.
+    pub(crate) is_verified: bool,
+    pub(crate) own_addresses: OwnAddresses,
+    table: RouteTable,
 }
 
 /// Number of drift checks between rewrites of the neighbor entries. Rewriting is cheaper than
@@ -124,7 +132,7 @@ struct TargetState {
     /// This node's overlay address.
     address: Option<Ipv4Addr>,
     /// Next hop for each remote container and for the overlay address of each peer.
-    routes: BTreeMap<IpAddr, NextHop>,
+    routes: OrdMap<IpAddr, NextHop>,
     path_mtus: BTreeMap<Ipv4Addr, u32>,
     /// Whether any network uses IPv6.
     has_ipv6: bool,
@@ -142,7 +150,7 @@ impl Overlay {
             marks,
             local_addr: None,
             peers: BTreeSet::new(),
-            routes: BTreeMap::new(),
+            routes: OrdMap::new(),
             path_mtus: BTreeMap::new(),
             has_ipv6: false,
             wanted: None,
@@ -150,6 +158,9 @@ impl Overlay {
             dropped: Vec::new(),
             has_rules: true,
             checks: 0,
+            is_verified: false,
+            own_addresses: OwnAddresses::default(),
+            table: RouteTable::default(),
         }
     }
 
@@ -202,28 +213,15 @@ impl Overlay {
         views: &[FirewallModel],
         path_mtus: &BTreeMap<Ipv4Addr, u32>,
     ) -> Result<(), NetworkError> {
-        let others = views.iter().filter_map(|view| view.peers.as_ref());
-        let containers = others.flat_map(|others| others.container_nodes.clone());
-        self.wanted = desired.map(|desired| {
-            let (address, peers) = (desired.own_address(), desired.peers.keys().copied());
-            let nodes = peers
-                .clone()
-                .filter_map(|node| Some((IpAddr::V4(*desired.addresses.get(&node)?), node)));
-            let next_hop = |node: Ipv4Addr| NextHop {
-                node,
-                mtu: path_mtus.get(&node).copied(),
-                source: address.filter(|_| desired.addresses.contains_key(&node)),
-            };
-            TargetState {
-                local_addr: desired.local_addr,
-                address,
-                peers: peers.collect(),
-                routes: containers.chain(nodes).map(|(to, node)| (to, next_hop(node))).collect(),
-                path_mtus: path_mtus.clone(),
-                has_ipv6: views
-                    .iter()
-                    .any(|view| view.family == Family::V6 && !view.networks.is_empty()),
-            }
+        self.wanted = desired.map(|desired| TargetState {
+            local_addr: desired.local_addr,
+            address: desired.own_address(),
+            peers: desired.peers.keys().copied().collect(),
+            routes: self.table.update(desired, views, path_mtus),
+            path_mtus: path_mtus.clone(),
+            has_ipv6: views
+                .iter()
+                .any(|view| view.family == Family::V6 && !view.networks.is_empty()),
         });
         self.reconcile(netlink, device).await
     }
@@ -262,7 +260,7 @@ impl Overlay {
         // Behind NAT the advertised address is not local, so let the kernel choose the source
         // address.
         let local_addr = wanted.local_addr;
-        let source = link::device_of(local_addr)?.map(|_| local_addr);
+        let source = self.own_addresses.contains(local_addr)?.then_some(local_addr);
         let index = self.ensure_device(netlink, device, local_addr, source).await?;
         if self.peers.is_empty() {
             add_skip_rules(netlink, &IpVersion::V4).await?;
@@ -296,13 +294,15 @@ impl Overlay {
         }
         self.peers.clone_from(&wanted.peers);
         self.path_mtus.clone_from(&wanted.path_mtus);
-        for (address, next_hop) in &wanted.routes {
-            if self.routes.get(address) != Some(next_hop) {
-                add_route(netlink, index, *address, *next_hop, source).await?;
+        let changes = map_changes(&self.routes, &wanted.routes);
+        let changes = Vec::from_iter(changes.map(|(address, _, new)| (*address, new.copied())));
+        for (address, next_hop) in changes {
+            match next_hop {
+                Some(next_hop) => add_route(netlink, index, address, next_hop, source).await?,
+                None => remove_route(netlink, index, address).await?,
             }
-        }
-        for address in self.routes.keys().filter(|address| !wanted.routes.contains_key(*address)) {
-            remove_route(netlink, index, *address).await?;
+            // A later route may fail.
+            set_entry(&mut self.routes, &address, next_hop);
         }
         self.routes.clone_from(&wanted.routes);
         Ok(())
@@ -346,7 +346,9 @@ impl Overlay {
         if let Ok(index) = link::index(device)
             && !self.incomplete
         {
-            if route_check::all_exist(netlink, index, &self.expected_entries()).await? {
+            self.is_verified = self.is_verified
+                || route_check::all_exist(netlink, index, &self.expected_entries()).await?;
+            if self.is_verified {
                 self.checks = self.checks.wrapping_add(1);
                 if self.checks.is_multiple_of(CHECKS_PER_REFRESH) {
                     self.refresh_peers(netlink, index).await?;

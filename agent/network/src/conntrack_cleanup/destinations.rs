@@ -1,17 +1,20 @@
 //! Valid flow destinations under the applied rules, and the checks that classify a flow as stale.
 
+mod index;
+
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use super::ScanScope;
 use crate::kernel::conntrack::Flow;
+use crate::model::collections::{OrdSet, only_in};
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
-use crate::model::desired::{Desired, Network, Protocol};
-use crate::model::firewall::FirewallModel;
+use crate::model::desired::Protocol;
 use crate::model::masquerade::EPHEMERAL;
 use crate::model::port_range::PortRange;
+pub(crate) use index::DestinationIndex;
 
 /// Snapshot of the addresses and ports that flows may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,28 +24,33 @@ pub(crate) struct Destinations {
     /// Gateway address of each subnet.
     pub(super) gateways: BTreeSet<IpAddr>,
     /// Load balancer backends that accept new connections.
-    pub(super) endpoints: BTreeSet<IpAddr>,
+    pub(super) endpoints: OrdSet<IpAddr>,
     /// Endpoints of all services, including those that no rule forwards to.
-    pub(super) serving: BTreeSet<IpAddr>,
+    pub(super) serving: OrdSet<IpAddr>,
     /// Addresses of all known containers, on any node.
-    pub(super) containers: BTreeSet<IpAddr>,
+    pub(super) containers: OrdSet<IpAddr>,
     /// Addresses and IDs of local containers.
     pub(super) local: BTreeSet<(IpAddr, String)>,
     /// Addresses of containers on other nodes.
-    pub(super) remote: BTreeSet<IpAddr>,
+    pub(super) remote: OrdSet<IpAddr>,
     /// Addresses of containers on nodes that have missed their heartbeats.
-    pub(super) unresponsive: BTreeSet<IpAddr>,
+    pub(super) unresponsive: OrdSet<IpAddr>,
     /// Published ports in the ephemeral range, which older flows may use as their source port.
-    pub(super) published: BTreeSet<(Protocol, PortRange)>,
+    pub(super) published: OrdSet<(Protocol, PortRange)>,
     /// (container address, published UDP port) pairs whose source port masquerading preserves.
-    pub(super) preserved_ports: BTreeSet<(IpAddr, PortRange)>,
+    pub(super) preserved_ports: OrdSet<(IpAddr, PortRange)>,
     /// Mappings from published UDP ports to endpoints on any node.
-    pub(super) udp_mappings: BTreeSet<PortMapping>,
+    pub(super) udp_mappings: OrdSet<PortMapping>,
+    /// The [`PortMapping::frontend`] of each of those mappings.
+    pub(super) udp_frontends: OrdSet<UdpFrontend>,
     /// Published TCP and SCTP ports, paired with each of their endpoints.
-    pub(super) streams: BTreeSet<(PortRange, IpAddr)>,
+    pub(super) streams: OrdSet<(PortRange, IpAddr)>,
     /// Conntrack marks of the overlay peers.
     pub(super) marks: BTreeSet<u32>,
 }
+
+/// The host address, the published port and whether the address family is IPv4.
+pub(super) type UdpFrontend = (Option<IpAddr>, PortRange, bool);
 
 /// A mapping from a published port to an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,84 +70,25 @@ impl PortMapping {
             && self.at.is_none_or(|at| at == address)
     }
 
-    /// Returns the host address, the published port and whether the mapping is IPv4.
-    fn frontend(&self) -> (Option<IpAddr>, PortRange, bool) {
+    fn frontend(&self) -> UdpFrontend {
         (self.at, self.ports.0, self.to.is_ipv4())
     }
 }
 
 impl Destinations {
-    pub(crate) fn new(desired: &Desired, views: &[FirewallModel]) -> Self {
-        let networks = || views.iter().flat_map(|view| &view.networks);
-        let remote = || views.iter().filter_map(|view| view.peers.as_ref());
-        let homes = || remote().flat_map(|others| &others.container_nodes);
-        let is_unresponsive = |node: &Ipv4Addr| {
-            let peer = desired.overlay.as_ref().and_then(|others| others.peers.get(node));
-            peer.is_some_and(|peer| peer.is_unresponsive)
-        };
-        let unresponsive = homes().filter(|(_, node)| is_unresponsive(node));
-        let dual: Vec<&Network> =
-            desired.networks.iter().filter(|network| network.subnet6.is_some()).collect();
-        let both = |address: &Ipv4Addr| {
-            let ipv6 = dual.iter().find(|network| network.subnet.contains(address));
-            let ipv6 = ipv6.and_then(|network| network.ipv6_for(*address)).map(IpAddr::V6);
-            [Some(IpAddr::V4(*address)), ipv6].into_iter().flatten()
-        };
-        let held = desired.allocated.iter().flat_map(both);
-        let by_id = desired.containers.iter().flat_map(|container| {
-            let addresses = container.attachments.iter().flat_map(|one| both(&one.address));
-            addresses.map(|address| (address, container.id.clone()))
-        });
-        let own = views.iter().flat_map(|view| &view.local_addresses).copied();
-        let ports = || views.iter().map(|view| &view.source_ports);
-        let (mut udp_mappings, mut streams) = (BTreeSet::new(), BTreeSet::new());
-        for service in &desired.services {
-            for port in &service.ports {
-                let (at, ports) = (port.bind_ip(), (port.host_range(), port.target_range()));
-                let all = service.endpoints.iter().flat_map(|endpoint| endpoint.addresses.values());
-                let all = all.flat_map(both);
-                match port.protocol {
-                    Protocol::Udp => {
-                        udp_mappings.extend(all.map(|to| PortMapping { at, ports, to }))
-                    }
-                    _ => streams.extend(all.map(|to| (port.host_range(), to))),
-                }
-            }
-        }
-        let serving = desired.services.iter().flat_map(|service| &service.endpoints);
-        Self {
-            serving: serving.flat_map(|one| one.addresses.values()).flat_map(both).collect(),
-            udp_mappings,
-            streams,
-            marks: remote().flat_map(|others| &others.marks).map(|(_, mark)| *mark).collect(),
-            published: ports().flat_map(|ports| &ports.published).copied().collect(),
-            preserved_ports: ports().flat_map(|ports| &ports.preserved).copied().collect(),
-            subnets: networks().map(|network| network.subnet).collect(),
-            gateways: networks().map(|network| network.gateway).collect(),
-            endpoints: views.iter().flat_map(|view| &view.endpoints).copied().collect(),
-            local: by_id.collect(),
-            remote: homes().map(|(address, _)| *address).collect(),
-            containers: own.chain(held).chain(homes().map(|(address, _)| *address)).collect(),
-            unresponsive: unresponsive.map(|(address, _)| *address).collect(),
-        }
-    }
-
     /// Returns the scope of flows that may have become stale since `before`.
     pub(super) fn stale_since(&self, before: &Self) -> ScanScope {
-        let has_other_ports = !self.published.is_subset(&before.published)
+        let has_other_ports = only_in(&self.published, &before.published).next().is_some()
+            || only_in(&self.udp_frontends, &before.udp_frontends).next().is_some()
             || self.preserved_ports != before.preserved_ports;
-        let fronts = |destinations: &Self| {
-            destinations.udp_mappings.iter().map(PortMapping::frontend).collect::<BTreeSet<_>>()
-        };
-        let has_other_ports = has_other_ports || !fronts(self).is_subset(&fronts(before));
         if self.subnets != before.subnets || has_other_ports || !before.marks.is_subset(&self.marks)
         {
             return ScanScope::All;
         }
-        let left = before.endpoints.difference(&self.endpoints);
-        let gone = before.containers.difference(&self.containers);
-        let lost = left.chain(gone).chain(self.unresponsive.difference(&before.unresponsive));
-        let closed = before.udp_mappings.difference(&self.udp_mappings).map(|mapping| &mapping.to);
+        let left = only_in(&before.endpoints, &self.endpoints);
+        let gone = only_in(&before.containers, &self.containers);
+        let lost = left.chain(gone).chain(only_in(&self.unresponsive, &before.unresponsive));
+        let closed = only_in(&before.udp_mappings, &self.udp_mappings).map(|mapping| &mapping.to);
         let unpublished = self.unpublished_since(before).into_iter().map(|(_, to)| to);
         ScanScope::Addresses(lost.chain(closed).copied().chain(unpublished).collect())
     }
@@ -147,7 +96,7 @@ impl Destinations {
     /// Returns the removed [`Self::streams`] entries whose endpoint is still serving. A stopping
     /// endpoint closes its own connections.
     pub(super) fn unpublished_since(&self, before: &Self) -> Vec<(PortRange, IpAddr)> {
-        let gone = before.streams.difference(&self.streams);
+        let gone = only_in(&before.streams, &self.streams);
         gone.filter(|(_, to)| self.serving.contains(to)).copied().collect()
     }
 
@@ -163,9 +112,9 @@ impl Destinations {
     /// reassigned addresses.
     pub(super) fn exited_since(&self, before: &Self) -> BTreeSet<IpAddr> {
         let added = self.local.difference(&before.local).map(|(address, _)| address);
-        let replaced = added.filter(|address| before.remote.contains(address));
+        let replaced = added.filter(|address| before.remote.contains(*address));
         let own = before.local.difference(&self.local).map(|(address, _)| address);
-        own.chain(replaced).chain(before.containers.difference(&self.containers)).copied().collect()
+        own.chain(replaced).chain(only_in(&before.containers, &self.containers)).copied().collect()
     }
 
     /// Returns whether a masqueraded flow has a source port that the current rules would not

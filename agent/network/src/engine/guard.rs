@@ -11,9 +11,10 @@ impl Engine {
     pub(super) async fn ensure_guard(&self, applied: &mut Applied) -> Result<(), NetworkError> {
         let Shared { netlink, names, guard, .. } = &*self.shared;
         let is_needed = applied.is_in_use;
-        if is_needed || applied.has_guard_rule {
+        if applied.has_guard_rule != Some(is_needed) {
+            applied.has_guard_rule = None;
             guard::set_rule(netlink, is_needed).await?;
-            applied.has_guard_rule = is_needed;
+            applied.has_guard_rule = Some(is_needed);
         }
         if let Ok(device) = link::index(&names.overlay())
             && applied.guarded_overlay != Some(device)

@@ -1,21 +1,23 @@
 //! Tracks the traffic that the node needs, and passes it to the host's other firewalls.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use shoal_proto::net::WIREGUARD_PORT;
 
 use super::Engine;
 use super::persisted_state::Persisted;
-use crate::model::desired::{Desired, PortMode, Protocol};
-use crate::model::firewall::{Family, FirewallModel, Frontend, HostState};
-use crate::model::traffic::{Listener, Purpose, Traffic};
+use crate::model::collections::OrdSet;
+use crate::model::desired::{Desired, Protocol};
+use crate::model::firewall::{Family, FirewallModel};
+use crate::model::traffic::{Listener, ProxiedPorts, Purpose, Traffic};
 use crate::overlay;
 
 /// The parts of the node's [`Traffic`], which change independently.
 pub(super) struct TrafficSources {
     /// The traffic of the applied state. `None` before the first apply and after a removal.
     applied: Option<Traffic>,
+    pub(super) proxied: ProxiedPorts,
     agent: Vec<Listener>,
     /// Saved because the ingress keeps serving while a restarted agent waits for a manager.
     http_ports: Persisted<Vec<u16>>,
@@ -24,7 +26,7 @@ pub(super) struct TrafficSources {
 impl TrafficSources {
     pub(super) fn open(state_dir: &Path) -> Self {
         let http_ports = Persisted::open(state_dir.join("http-ports"));
-        Self { applied: None, agent: Vec::new(), http_ports }
+        Self { applied: None, proxied: ProxiedPorts::default(), agent: Vec::new(), http_ports }
     }
 }
 
@@ -89,23 +91,21 @@ impl Engine {
     fn traffic(&self) -> Option<Traffic> {
         let has_ipv6 = self.shared.host_addresses.borrow().iter().any(|one| one.is_ipv6());
         let sources = self.shared.traffic.lock();
-        let mut traffic = sources.applied.clone()?;
+        let traffic = sources.applied.as_ref()?;
         let http = sources.http_ports.get().iter();
-        traffic
-            .listeners
-            .extend(http.map(|port| Listener::new(Purpose::Http, Protocol::Tcp, *port)));
-        traffic.listeners.extend(&sources.agent);
+        let http = http.map(|port| Listener::new(Purpose::Http, Protocol::Tcp, *port));
+        let own = traffic.listeners.iter().chain(&sources.agent).copied().chain(http);
         let has_peers = !traffic.peers.is_empty();
-        traffic.listeners.retain(|one| {
-            (has_peers || !one.is_for_peers())
-                && one.address.is_none_or(|at| !at.is_loopback() && (has_ipv6 || at.is_ipv4()))
-        });
-        Some(traffic)
+        let mut listeners = sources.proxied.listeners(has_ipv6);
+        listeners.extend(
+            own.filter(|one| (has_peers || !one.is_for_peers()) && one.is_external(has_ipv6)),
+        );
+        Some(Traffic { listeners, ..traffic.clone() })
     }
 }
 
-/// Returns the traffic of a desired state.
-pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel], host: &HostState) -> Traffic {
+/// Returns the traffic of a desired state, except for the [`ProxiedPorts`].
+pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel]) -> Traffic {
     let families = |is_included: fn(&FirewallModel) -> bool| -> Vec<Family> {
         views.iter().filter(|view| is_included(view)).map(|view| view.family).collect()
     };
@@ -115,31 +115,8 @@ pub(super) fn traffic_of(desired: &Desired, views: &[FirewallModel], host: &Host
     };
     Traffic {
         families: families(FirewallModel::is_in_use),
-        published: families(|view| {
-            view.balancers.iter().any(|one| matches!(one.frontend, Frontend::Port { .. }))
-        }),
+        published: families(FirewallModel::has_ports),
         peers: desired.overlay.iter().flat_map(|overlay| overlay.peers.keys().copied()).collect(),
-        listeners: proxied_ports(desired, host).into_iter().chain([overlay]).collect(),
+        listeners: OrdSet::unit(overlay),
     }
-}
-
-/// Returns the published ports whose remote clients the proxy serves: all clients with the PROXY
-/// protocol, and otherwise those that use IPv6. A port that another process holds is left out.
-fn proxied_ports(desired: &Desired, host: &HostState) -> Vec<Listener> {
-    let mut listeners = Vec::new();
-    for service in &desired.services {
-        let is_local = service.endpoints.iter().any(|one| one.is_published_locally());
-        for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
-            let address = match port.host_ip {
-                _ if port.mode == PortMode::Host && !is_local => continue,
-                address if port.proxy_protocol => address,
-                Some(address) if address.is_ipv4() => continue,
-                address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
-            };
-            let (purpose, protocol) = (Purpose::Published, port.protocol);
-            let parts = host.held_parts(service, port).into_iter();
-            listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
-        }
-    }
-    listeners
 }

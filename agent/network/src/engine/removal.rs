@@ -10,7 +10,7 @@ use crate::firewall::coexist;
 use crate::kernel::{link, sysctl, sysctl_config};
 use crate::model::conntrack_marks::Marks;
 use crate::model::desired::Desired;
-use crate::model::firewall::{Family, FirewallModel, HostState};
+use crate::model::firewall::{Family, FirewallModel, FirewallModels, HostState};
 
 /// IP forwarding that the engine enabled and did not disable. Displayed as a note for the operator.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Engine {
             restricted_devices: self.restricted_devices().await?,
             ..HostState::default()
         };
-        let views = FirewallModel::all(&Desired::default(), &Marks::default(), &host);
+        let views = FirewallModels::default().update(&Desired::default(), &Marks::default(), &host);
         if views.iter().all(FirewallModel::is_idle) {
             return Ok(());
         }

@@ -73,6 +73,10 @@ impl Engine {
 
     async fn repair_routes(&self, applied: &mut Applied) {
         let Shared { netlink, names, .. } = &*self.shared;
+        if applied.route_events.take() {
+            (applied.are_routes_verified, applied.overlay.is_verified) = (false, false);
+            applied.has_guard_rule.take_if(|is_installed| *is_installed);
+        }
         let already_reported = applied.overlay.is_incomplete();
         let restored = applied.overlay.restore(netlink, &names.overlay()).await;
         match restored {
@@ -94,7 +98,7 @@ impl Engine {
         let Some(desired) = applied.desired.clone().filter(|one| !one.networks.is_empty()) else {
             return report(HostCheck::Network, CONTAINER_ROUTES, None);
         };
-        if !applied.route_events.take() && applied.are_routes_verified {
+        if applied.are_routes_verified {
             return;
         }
         // Determine the routes before listing the existing ones, so that an attach that finishes in

@@ -4,17 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::desired::{Desired, Exposure, PortMode};
+use super::journal::Journal;
+use super::persisted_state::Persisted;
+use crate::model::collections::{CountedSet, OrdMap, OrdSet, entry_changes, set_changes};
+use crate::model::desired::{Desired, Exposure, Service};
 
 /// Maximum time between a node's last update and its being marked unresponsive.
 const MAX_DETECTION_DELAY: Duration = Duration::from_secs(60);
 
 /// A period during which a service's published ports forwarded to an address.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct EndpointPeriod {
     address: Ipv4Addr,
     /// Full service name.
@@ -25,54 +30,109 @@ struct EndpointPeriod {
 }
 
 impl EndpointPeriod {
+    fn with_expiry(&self) -> Option<(SystemTime, Self)> {
+        Some((self.until? + MAX_DETECTION_DELAY, self.clone()))
+    }
+
     fn may_be_known(&self, unresponsive_since: SystemTime) -> bool {
         self.since <= unresponsive_since
             && self.until.is_none_or(|until| unresponsive_since <= until + MAX_DETECTION_DELAY)
     }
 }
 
-/// Past and current endpoints that some node may still be using.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct EndpointHistory {
+/// The part of the history that rarely changes.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Summary {
+    /// Only release 0.1 stores the periods here.
     periods: Vec<EndpointPeriod>,
     /// Time at which each unresponsive node was first seen as such.
     unresponsive: BTreeMap<Ipv4Addr, SystemTime>,
 }
 
+/// Past and current endpoints that some node may still be using.
+pub(super) struct EndpointHistory {
+    summary: Persisted<Summary>,
+    periods: Journal<EndpointPeriod>,
+    /// The services at the last update. `None` before the first one.
+    services: Option<OrdMap<String, Arc<Service>>>,
+    /// The backend addresses of their ingress ports, with the service names.
+    active: CountedSet<(Ipv4Addr, String)>,
+    /// Ended periods, by the time after which only a node that is already unresponsive knows them.
+    expiring: BTreeSet<(SystemTime, EndpointPeriod)>,
+}
+
 impl EndpointHistory {
-    /// Returns the history updated with a desired state received at `now`.
-    pub(super) fn updated(&self, desired: &Desired, now: SystemTime) -> Self {
-        let Some(overlay) = &desired.overlay else { return self.clone() };
-        let unresponsive = overlay.peers.iter().filter(|(_, peer)| peer.is_unresponsive);
-        let since = |node| self.unresponsive.get(node).copied().unwrap_or(now);
-        let unresponsive: BTreeMap<_, _> =
-            unresponsive.map(|(node, _)| (*node, since(node))).collect();
-        let mut new = endpoints(desired);
-        let mut periods = self.periods.clone();
-        for period in periods.iter_mut().filter(|period| period.until.is_none()) {
-            let is_active = new.remove(&(period.address, period.service.clone()));
-            period.until = (!is_active).then_some(now);
+    pub(super) fn open(state_dir: &Path) -> Self {
+        let summary: Persisted<Summary> = Persisted::open(state_dir.join("history"));
+        let mut periods: Journal<EndpointPeriod> =
+            Journal::open(state_dir.join("endpoint-periods"));
+        if !summary.get().periods.is_empty() {
+            periods.set(summary.get().periods.iter().cloned().collect());
         }
-        periods.retain(|period| {
-            unresponsive.values().chain([&now]).any(|since| period.may_be_known(*since))
-        });
-        let begun =
-            |(address, service)| EndpointPeriod { address, service, since: now, until: None };
-        periods.extend(new.into_iter().map(begun));
-        Self { periods, unresponsive }
+        Self {
+            summary,
+            periods,
+            services: None,
+            active: CountedSet::default(),
+            expiring: BTreeSet::new(),
+        }
+    }
+
+    /// Records a desired state that was received at `now`.
+    pub(super) fn update(&mut self, desired: &Desired, now: SystemTime) {
+        let Some(overlay) = &desired.overlay else { return };
+        let known = &self.summary.get().unresponsive;
+        let unresponsive = overlay.peers.iter().filter(|(_, peer)| peer.is_unresponsive);
+        let unresponsive: BTreeMap<_, _> = unresponsive
+            .map(|(node, _)| (*node, known.get(node).copied().unwrap_or(now)))
+            .collect();
+        let (mut periods, mut was_active) = (self.periods.get().clone(), self.active.snapshot());
+        if self.services.is_none() || unresponsive != *known {
+            // The clock may have been set back.
+            let clamped =
+                |one: &EndpointPeriod| EndpointPeriod { since: one.since.min(now), ..one.clone() };
+            periods = self.periods.get().iter().map(clamped).collect();
+            self.expiring = periods.iter().filter_map(EndpointPeriod::with_expiry).collect();
+            let open = periods.iter().filter(|one| one.until.is_none());
+            was_active = open.map(|one| (one.address, one.service.clone())).collect();
+        }
+        let before = self.services.replace(desired.services.clone()).unwrap_or_default();
+        for (_, service, is_added) in entry_changes(&before, &desired.services) {
+            backends(service).for_each(|backend| self.active.count(backend, is_added));
+        }
+        for ((address, service), is_added) in set_changes(&was_active, &self.active) {
+            let (address, service) = (*address, service.clone());
+            let open = periods_of(&periods, address)
+                .find(|one| one.service == service && one.until.is_none())
+                .cloned();
+            if is_added {
+                periods.insert(EndpointPeriod { address, service, since: now, until: None });
+            } else if let Some(open) = open {
+                periods.remove(&open);
+                let ended = EndpointPeriod { until: Some(now), ..open };
+                self.expiring.extend(ended.with_expiry());
+                periods.insert(ended);
+            }
+        }
+        while self.expiring.first().is_some_and(|(expiry, _)| *expiry < now)
+            && let Some((_, period)) = self.expiring.pop_first()
+        {
+            if !unresponsive.values().any(|since| period.may_be_known(*since)) {
+                periods.remove(&period);
+            }
+        }
+        self.periods.set(periods);
+        self.summary.set(Summary { periods: Vec::new(), unresponsive });
     }
 
     /// Returns pairs of an unresponsive node and a local address that it may still associate with
     /// another service.
     pub(super) fn stale_endpoints(&self, desired: &Desired) -> BTreeSet<(Ipv4Addr, IpAddr)> {
-        let mut stale = BTreeSet::new();
-        let over: Vec<&EndpointPeriod> =
-            self.periods.iter().filter(|period| period.until.is_some()).collect();
+        let (mut stale, unresponsive) = (BTreeSet::new(), &self.summary.get().unresponsive);
         for (container, ipv4, address) in desired.local_addresses() {
-            let others = over.iter().filter(|one| one.address == ipv4);
-            for period in others.filter(|one| one.service != container.service) {
-                let nodes =
-                    self.unresponsive.iter().filter(|(_, since)| period.may_be_known(**since));
+            let ended = periods_of(self.periods.get(), ipv4).filter(|one| one.until.is_some());
+            for period in ended.filter(|one| one.service != container.service) {
+                let nodes = unresponsive.iter().filter(|(_, since)| period.may_be_known(**since));
                 stale.extend(nodes.map(|(node, _)| (*node, address)));
             }
         }
@@ -80,27 +140,34 @@ impl EndpointHistory {
     }
 }
 
-/// Returns the backend addresses of all ingress ports, with their service names.
-fn endpoints(desired: &Desired) -> BTreeSet<(Ipv4Addr, String)> {
-    let mut all = BTreeSet::new();
-    for service in &desired.services {
-        if service.ports.iter().any(|port| port.mode == PortMode::Ingress) {
-            let tasks = service.endpoints.iter().chain(&service.unready);
-            let addresses = tasks
-                .filter(|one| one.exposure == Exposure::Published)
-                .flat_map(|one| one.addresses.values());
-            all.extend(addresses.map(|address| (*address, service.name.clone())));
-        }
-    }
-    all
+fn periods_of(
+    periods: &OrdSet<EndpointPeriod>,
+    address: Ipv4Addr,
+) -> impl Iterator<Item = &EndpointPeriod> {
+    let first = EndpointPeriod {
+        address,
+        service: String::new(),
+        since: SystemTime::UNIX_EPOCH,
+        until: None,
+    };
+    periods.range(first..).take_while(move |period| period.address == address)
+}
+
+/// Returns the backend addresses of a service's ingress ports, each with the service's name.
+fn backends(service: &Service) -> impl Iterator<Item = (Ipv4Addr, String)> {
+    let is_published = service.ingress_ports().next().is_some();
+    let tasks = service.endpoints.iter().chain(&service.unready);
+    let tasks = tasks.filter(move |one| is_published && one.exposure == Exposure::Published);
+    tasks.flat_map(|one| one.addresses.values()).map(|address| (*address, service.name.clone()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::model::desired::{
-        Attachment, Container, Endpoint, Network, Overlay, Peer, Protocol, PublishedPort, Service,
+        Attachment, Container, Endpoint, Network, Overlay, Peer, PortMode, Protocol, PublishedPort,
     };
+    use crate::model::testing::random_steps;
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 9);
 
@@ -147,11 +214,48 @@ mod tests {
         let overlay = Some(Overlay {
             local_addr: [192, 0, 2, 1].into(),
             peers,
-            routes: BTreeMap::new(),
+            routes: OrdMap::new(),
             addresses: BTreeMap::new(),
         });
-        let (networks, services, containers) = (vec![network], vec![web], vec![container]);
+        let (networks, services, containers) =
+            (vec![network], Service::by_id([web]), vec![container]);
         Desired { networks, services, containers, overlay, ..Desired::default() }
+    }
+
+    #[test]
+    fn updates_equal_full_recomputation_across_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut history, mut all) =
+            (EndpointHistory::open(dir.path()), Vec::<EndpointPeriod>::new());
+        for (number, step) in
+            (0_u64..).zip(random_steps().filter(|one| one.desired.overlay.is_some()))
+        {
+            let now = SystemTime::UNIX_EPOCH + Duration::from_secs(number * 20);
+            if number == 100 {
+                // Leave the files as release 0.1 does.
+                let unresponsive = history.summary.get().unresponsive.clone();
+                history.summary.set(Summary { periods: all.clone(), unresponsive });
+                std::fs::remove_file(dir.path().join("endpoint-periods")).unwrap();
+            }
+            if number.is_multiple_of(50) {
+                history = EndpointHistory::open(dir.path());
+            }
+            history.update(&step.desired, now);
+
+            let mut new =
+                BTreeSet::from_iter(step.desired.services.values().flat_map(|one| backends(one)));
+            for period in all.iter_mut().filter(|period| period.until.is_none()) {
+                period.until =
+                    (!new.remove(&(period.address, period.service.clone()))).then_some(now);
+            }
+            let times = history.summary.get().unresponsive.values().chain([&now]);
+            all.retain(|period| times.clone().any(|since| period.may_be_known(*since)));
+            let begun =
+                |(address, service)| EndpointPeriod { address, service, since: now, until: None };
+            all.extend(new.into_iter().map(begun));
+            all.sort();
+            assert_eq!(Vec::from_iter(history.periods.get().clone()), all, "step {number}");
+        }
     }
 
     #[test]
@@ -165,11 +269,12 @@ mod tests {
             (&[(0, "db", true), (10, "web", true), (20, "db", true)], false),
             (&[(0, "web", true), (10, "db", true), (20, "db", false)], false),
         ] {
-            let (mut history, mut stale) = (EndpointHistory::default(), BTreeSet::new());
+            let dir = tempfile::tempdir().unwrap();
+            let (mut history, mut stale) = (EndpointHistory::open(dir.path()), BTreeSet::new());
             for (seconds, service, is_unresponsive) in steps {
                 let desired = state(service, *is_unresponsive);
                 let now = SystemTime::UNIX_EPOCH + Duration::from_secs(*seconds);
-                history = history.updated(&desired, now);
+                history.update(&desired, now);
                 stale = history.stale_endpoints(&desired);
             }
             assert_eq!(!stale.is_empty(), is_blocked, "{steps:?}");

@@ -12,7 +12,7 @@ use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::kernel::namespace::{self, AddressEvents};
-use crate::model::switch_port::{self, Port, Ports};
+use crate::model::switch_port::{self, Port, Ports, VipIndex};
 
 /// Bounds on the pause between two updates. An address change ends the pause early.
 const MIN_UPDATE_INTERVAL: Duration = Duration::from_millis(50);
@@ -30,10 +30,11 @@ pub(super) struct SwitchState {
 pub(super) async fn run(engine: Engine, events: AddressEvents) {
     // The connection has its own thread, so it is opened only for the first router.
     let mut strict = None;
+    let mut vips = VipIndex::default();
     loop {
         engine.until_in_use().await;
         let _ = tokio::time::timeout(MAX_UPDATE_INTERVAL, events.changed()).await;
-        if let Err(error) = engine.update_switch(&mut strict).await {
+        if let Err(error) = engine.update_switch(&mut strict, &mut vips).await {
             tracing::warn!(%error, "cannot update floating addresses");
         }
         tokio::time::sleep(MIN_UPDATE_INTERVAL).await;
@@ -87,7 +88,11 @@ impl Engine {
         Ok(anchor)
     }
 
-    async fn update_switch(&self, strict: &mut Option<Handle>) -> Result<(), NetworkError> {
+    async fn update_switch(
+        &self,
+        strict: &mut Option<Handle>,
+        vips: &mut VipIndex,
+    ) -> Result<(), NetworkError> {
         let Some(desired) = self.shared.applied.lock().await.desired.clone() else { return Ok(()) };
         let mut saved = self.shared.switch_state.lock().await;
         let SwitchState { anchor, ports } = saved.get();
@@ -111,7 +116,8 @@ impl Engine {
             }
         }
         let mut result = Ok(());
-        for (name, port) in switch_port::assign_addresses(&state.ports, &configured, &desired) {
+        for (name, port) in switch_port::assign_addresses(&state.ports, &configured, &desired, vips)
+        {
             let Some(installed) = state.ports.get_mut(&name) else { continue };
             result = result.and(self.update_port(anchor, installed, port).await);
         }

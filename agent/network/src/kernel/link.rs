@@ -110,29 +110,14 @@ pub(crate) async fn mtu_of(handle: &Handle, address: Ipv4Addr) -> Result<u32, Ne
     Ok(mtu.unwrap_or(ETHERNET).min(JUMBO))
 }
 
-/// Returns the addresses that cannot belong to another host and are invalid as route gateways:
-/// multicast, broadcast, loopback, 0.0.0.0/8 and local addresses.
-pub(crate) fn invalid_peer_addresses(
-    addresses: impl IntoIterator<Item = Ipv4Addr>,
-) -> Result<BTreeSet<Ipv4Addr>, NetworkError> {
-    let mut addresses = addresses.into_iter().peekable();
-    // Listing the host's addresses also lists every container's interface.
-    if addresses.peek().is_none() {
-        return Ok(BTreeSet::new());
-    }
-    let mut own = BTreeSet::new();
-    for one in rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)? {
-        let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
-        let Some(address) = ip(one.address) else { continue };
-        own.insert(address);
-        let net = ip(one.netmask).and_then(|mask| Ipv4Net::with_netmask(address, mask).ok());
-        own.extend(net.filter(|net| net.prefix_len() < 31).map(|net| net.broadcast()));
-    }
-    let is_invalid = |address: &Ipv4Addr| {
-        let all = address.is_multicast() || address.is_broadcast();
-        all || address.is_loopback() || address.octets()[0] == 0 || own.contains(address)
-    };
-    Ok(addresses.filter(is_invalid).collect())
+/// Returns the host's IPv4 addresses with their prefix lengths.
+pub(crate) fn ipv4_addresses() -> Result<Vec<Ipv4Net>, NetworkError> {
+    let all = rtnl::call(|| getifaddrs().map(Vec::from_iter)).map_err(getifaddrs_error)?;
+    let ip = |known: Option<SockaddrStorage>| Some(known?.as_sockaddr_in()?.ip());
+    let all = all.into_iter().filter_map(|one| {
+        Ipv4Net::with_netmask(ip(one.address)?, ip(one.netmask).unwrap_or(Ipv4Addr::BROADCAST)).ok()
+    });
+    Ok(all.collect())
 }
 
 /// Returns the non-loopback addresses of the interfaces whose names match the predicate.
@@ -162,19 +147,13 @@ pub(crate) fn device_of(address: Ipv4Addr) -> Result<Option<String>, NetworkErro
     Ok(own.next().map(|one| one.interface_name))
 }
 
-/// Returns the source address for packets to `peer`, if `advertised` is not a local address.
-pub(crate) fn address_behind_nat(advertised: Ipv4Addr, peer: Ipv4Addr) -> Option<Ipv4Addr> {
-    let source = source_address(peer)?;
-    (source != advertised && device_of(advertised).ok()?.is_none()).then_some(source)
-}
-
 /// Returns the source address for packets to `destination`, and the interface that has it.
 pub(crate) fn route_to(destination: Ipv4Addr) -> Option<(String, Ipv4Addr)> {
     let source = source_address(destination)?;
     Some((device_of(source).ok()??, source))
 }
 
-fn source_address(peer: Ipv4Addr) -> Option<Ipv4Addr> {
+pub(super) fn source_address(peer: Ipv4Addr) -> Option<Ipv4Addr> {
     // Connecting a UDP socket looks up the route and sends nothing.
     let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((peer, 1)).ok()?;

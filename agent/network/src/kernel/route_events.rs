@@ -9,27 +9,34 @@ use nix::libc;
 use crate::kernel::netlink;
 
 /// Links and addresses are included because IPv4 routes vanish with them without a notification.
-const GROUPS: [u32; 7] = [
+const GROUPS: [u32; 9] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_IPV4_IFADDR,
     libc::RTNLGRP_IPV6_IFADDR,
     libc::RTNLGRP_IPV4_ROUTE,
     libc::RTNLGRP_IPV6_ROUTE,
+    libc::RTNLGRP_IPV4_RULE,
+    libc::RTNLGRP_IPV6_RULE,
     libc::RTNLGRP_IPV4_NETCONF,
     libc::RTNLGRP_IPV6_NETCONF,
 ];
 /// Maximum number of notifications to discard at once, because they may never stop arriving.
 const MAX_EVENTS: usize = 1024;
 
-/// A subscription to changes of the host's interfaces, addresses, routes and forwarding sysctls.
+/// A subscription to changes of the host's interfaces, addresses, routing and forwarding sysctls.
 pub(crate) struct RouteEvents(Socket);
 
 impl RouteEvents {
     pub(crate) fn subscribe() -> io::Result<Self> {
+        Self::subscribe_to(&GROUPS)
+    }
+
+    /// Subscribes to the given multicast groups only.
+    pub(crate) fn subscribe_to(groups: &[u32]) -> io::Result<Self> {
         let mut socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.set_non_blocking(true)?;
-        GROUPS.into_iter().try_for_each(|group| socket.add_membership(group))?;
+        groups.iter().try_for_each(|group| socket.add_membership(*group))?;
         Ok(Self(socket))
     }
 

@@ -32,6 +32,25 @@ pub fn set_changes<'a, T: Ord>(
     })
 }
 
+/// Returns the entries that only one of the maps has, and whether each was added. For a changed
+/// value, the new entry precedes the old one.
+pub(crate) fn entry_changes<'a, K: Ord, V: PartialEq>(
+    old: &'a OrdMap<K, V>,
+    new: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = (&'a K, &'a V, bool)> {
+    map_changes(old, new).flat_map(|(key, old, new)| {
+        new.map(|new| (key, new, true)).into_iter().chain(old.map(|old| (key, old, false)))
+    })
+}
+
+/// Returns the items of `set` that are not in `other`.
+pub(crate) fn only_in<'a, T: Ord>(
+    set: &'a OrdSet<T>,
+    other: &'a OrdSet<T>,
+) -> impl Iterator<Item = &'a T> {
+    set_changes(other, set).filter_map(|(item, is_added)| is_added.then_some(item))
+}
+
 /// Sets or removes an entry. An equal value is left in place, so that snapshots keep sharing it.
 pub fn set_entry<K: Ord + Clone, V: Clone + PartialEq>(
     map: &mut OrdMap<K, V>,
@@ -86,6 +105,11 @@ impl<T: Ord + Clone> CountedSet<T> {
     pub fn replace(&mut self, old: impl IntoIterator<Item = T>, new: impl IntoIterator<Item = T>) {
         new.into_iter().for_each(|item| self.count(item, true));
         old.into_iter().for_each(|item| self.count(item, false));
+    }
+
+    /// Acts like [`Self::replace`] for a source that is itself a persistent set.
+    pub(crate) fn follow(&mut self, old: &OrdSet<T>, new: &OrdSet<T>) {
+        set_changes(old, new).for_each(|(item, is_added)| self.count(item.clone(), is_added));
     }
 
     /// Returns the current items, in constant time.

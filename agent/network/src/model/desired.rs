@@ -1,6 +1,6 @@
 //! Desired network state of a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -356,69 +356,6 @@ impl Desired {
         without.networks.iter_mut().for_each(|network| network.subnet6 = None);
         without
     }
-
-    /// Returns a copy in which the given nodes are marked unresponsive and their endpoints are
-    /// removed, so that they get no new connections.
-    pub(crate) fn without_endpoints_on(&self, gone: &BTreeSet<Ipv4Addr>) -> Self {
-        let mut without = self.clone();
-        let Some(overlay) = without.overlay.as_mut().filter(|_| !gone.is_empty()) else {
-            return without;
-        };
-        for (_, peer) in overlay.peers.iter_mut().filter(|(node, _)| gone.contains(node)) {
-            peer.is_unresponsive = true;
-        }
-        let is_gone = |address: &Ipv4Addr| {
-            overlay.routes.get(address).is_some_and(|node| gone.contains(node))
-        };
-        for service in &mut without.services {
-            for tasks in [&mut service.endpoints, &mut service.unready] {
-                tasks.retain(|endpoint| !endpoint.addresses.values().any(is_gone));
-            }
-        }
-        without
-    }
-
-    /// Makes the running tasks the endpoints of each service that has no healthy task. Health checks
-    /// that use the service's name or need a quorum could otherwise never pass.
-    pub(crate) fn with_fallback_endpoints(mut self) -> Self {
-        for service in self.services.iter_mut().filter(|service| service.endpoints.is_empty()) {
-            let tasks = std::mem::take(&mut service.unready).into_iter();
-            (service.endpoints, service.unready) =
-                tasks.partition(|task| task.exposure != Exposure::None);
-        }
-        self
-    }
-
-    /// Returns a copy without the endpoints, peer entries and routes of the given nodes.
-    pub(crate) fn without_nodes(&self, nodes: &BTreeSet<Ipv4Addr>) -> Self {
-        let mut without = self.without_endpoints_on(nodes);
-        if let Some(overlay) = &mut without.overlay {
-            overlay.peers.retain(|node, _| !nodes.contains(node));
-            overlay.routes.retain(|_, node| !nodes.contains(node));
-        }
-        without
-    }
-
-    /// Returns a copy in canonical order, so that equivalent states compare equal.
-    pub(crate) fn sorted(&self) -> Self {
-        let mut sorted = self.clone();
-        sorted.networks.sort_by(|a, b| a.id.cmp(&b.id));
-        sorted.services.sort_by(|a, b| a.id.cmp(&b.id));
-        sorted.containers.sort_by(|a, b| a.id.cmp(&b.id));
-        for service in &mut sorted.services {
-            let entry = |port: &PublishedPort| {
-                let target = (port.target, port.mode, port.proxy_protocol);
-                (port.protocol, port.published, port.host_ip, target)
-            };
-            service.ports.sort_by_key(entry);
-            service.endpoints.sort_by(|a, b| (a.slot, &a.task).cmp(&(b.slot, &b.task)));
-        }
-        sorted.remote_containers.sort_by(|a, b| a.id.cmp(&b.id));
-        for container in &mut sorted.containers {
-            container.attachments.sort_by(|a, b| a.network.cmp(&b.network));
-        }
-        sorted
-    }
 }
 
 impl Container {
@@ -432,6 +369,11 @@ impl Service {
     /// Collects services for [`Desired::services`].
     pub fn by_id(all: impl IntoIterator<Item = Self>) -> OrdMap<String, Arc<Self>> {
         all.into_iter().map(|one| (one.id.clone(), Arc::new(one))).collect()
+    }
+
+    /// Returns the ports that any node may forward to the service's tasks.
+    pub(crate) fn ingress_ports(&self) -> impl Iterator<Item = &PublishedPort> {
+        self.ports.iter().chain(&self.edge_ports).filter(|port| port.mode == PortMode::Ingress)
     }
 
     /// Returns the holder of the service's ports.

@@ -1,6 +1,11 @@
 //! Backend-independent firewall model: the desired state for one address family, in canonical
 //! order.
 
+mod addressing;
+#[cfg(test)]
+mod tests;
+mod update;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
@@ -9,14 +14,12 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use crate::model::DNS_PORT;
-use crate::model::collections::{OrdMap, OrdSet};
-use crate::model::conntrack_marks::Marks;
-use crate::model::desired::{
-    Desired, Endpoint, HostPort, Network, PortMode, Protocol, PublishedPort, Service,
-};
+use crate::model::collections::{OrdMap, OrdSet, map_changes};
+use crate::model::desired::{Desired, HostPort, Network, Protocol, PublishedPort, Service};
 use crate::model::lan::DNS_NETWORK;
 use crate::model::masquerade::SourcePorts;
 use crate::model::port_range::PortRange;
+pub(crate) use update::FirewallModels;
 
 /// An IP address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +94,25 @@ pub(crate) struct HostState {
     pub(crate) path_mtus: BTreeMap<Ipv4Addr, u32>,
 }
 
-impl HostState {
+/// A snapshot of the services and of the ports that they hold.
+#[derive(Default)]
+pub(crate) struct ServiceSnapshot {
+    pub(crate) services: OrdMap<String, Arc<Service>>,
+    unheld_ports: BTreeMap<String, Vec<(PublishedPort, PortRange)>>,
+}
+
+impl ServiceSnapshot {
+    pub(crate) fn new(desired: &Desired, host: &HostState) -> Self {
+        Self { services: desired.services.clone(), unheld_ports: host.unheld_ports.clone() }
+    }
+
+    /// Returns the IDs of the services that have changed, or that have gained or lost a port.
+    pub(crate) fn changed_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a String> {
+        let (old, new) = (&before.unheld_ports, &self.unheld_ports);
+        let contested = old.keys().chain(new.keys()).filter(|id| old.get(*id) != new.get(*id));
+        map_changes(&before.services, &self.services).map(|(id, ..)| id).chain(contested).collect()
+    }
+
     /// Returns the parts of a published port range that the service holds.
     pub(crate) fn held_parts(&self, service: &Service, port: &PublishedPort) -> Vec<PortRange> {
         let unheld = self.unheld_ports.get(&service.id).into_iter().flatten();
@@ -211,24 +232,6 @@ impl Family {
 }
 
 impl FirewallModel {
-    /// Returns a model for each address family, IPv4 first. IPv6 is included even if no network
-    /// uses it, because containers could reach the host through link-local addresses.
-    pub(crate) fn all(desired: &Desired, marks: &Marks, host: &HostState) -> Vec<Self> {
-        let desired = &desired.sorted();
-        let is_closed = host
-            .restricted_devices
-            .get(&Family::V6)
-            .is_some_and(|restricted_devices| !restricted_devices.is_empty());
-        let v6 = host.has_ipv6
-            && (is_closed
-                || marks.iter().next().is_some()
-                || !desired.networks.is_empty()
-                || desired.http_backends.is_some());
-        let families = [Some(Family::V4), v6.then_some(Family::V6)];
-        let view = |family| Self::for_family(family, desired, marks, host);
-        families.into_iter().flatten().map(view).collect()
-    }
-
     /// Returns whether no rules are needed.
     pub(crate) fn is_idle(&self) -> bool {
         self.networks.is_empty()
@@ -248,197 +251,37 @@ impl FirewallModel {
         self.peers.as_ref().is_some_and(|others| !others.marks.is_empty())
     }
 
-    fn for_family(family: Family, desired: &Desired, marks: &Marks, host: &HostState) -> Self {
-        let networks: BTreeMap<&str, &Network> =
-            desired.networks.iter().map(|network| (network.id.as_str(), network)).collect();
-        let address = |network: &str, address: Ipv4Addr| match networks.get(network) {
-            Some(network) => family.address_for(network, address),
-            // The network has no local containers, so its IPv6 addresses are not needed.
-            None => (family == Family::V4).then_some(address.into()),
-        };
-        let attachments = desired.containers.iter().flat_map(|container| &container.attachments);
-        let local_addresses =
-            attachments.filter_map(|one| address(&one.network, one.address)).collect();
-        let peers = desired.overlay.as_ref().map(|overlay| {
-            let home = |(of, node): (&Ipv4Addr, &Ipv4Addr)| {
-                let network =
-                    || desired.networks.iter().find(|network| network.subnet.contains(of));
-                let of = match family {
-                    Family::V4 => Some((*of).into()),
-                    Family::V6 => family.address_for(network()?, *of),
-                };
-                Some((of?, *node))
-            };
-            let is_old = |peer: &Ipv4Addr| !overlay.addresses.contains_key(peer);
-            OverlayPeers {
-                overlay_address: overlay.own_address().filter(|_| family == Family::V4),
-                old_peers: overlay.peers.keys().copied().filter(is_old).collect(),
-                local_addr: overlay.local_addr,
-                private_addr: host.private_addr,
-                marks: marks.iter().collect(),
-                container_nodes: overlay.routes.iter().filter_map(home).collect(),
-                stale_endpoints: host
-                    .stale_endpoints
-                    .iter()
-                    .filter(|(_, one)| family.has(*one))
-                    .copied()
-                    .collect(),
-                accept_vxlan: true,
-            }
-        });
-        let mut balancers = Vec::new();
-        let mut fronts = BTreeSet::new();
-        for service in &desired.services {
-            let vips = service.vips.iter().chain(&service.former_addresses).enumerate();
-            let vips = vips.filter_map(|(index, (network, vip))| {
-                let to = |endpoint: &Endpoint| {
-                    endpoint
-                        .addresses
-                        .get(network)
-                        .and_then(|local_addresses| address(network, *local_addresses))
-                };
-                Some(LoadBalancer {
-                    name: format!("vip_{}_{index}", service.id),
-                    frontend: Frontend::Vip(address(network, *vip)?),
-                    targets: service.endpoints.iter().filter_map(to).collect(),
-                    sticky: service.sticky,
-                })
-            });
-            let ports = service.ports.iter().enumerate();
-            let ports = ports.flat_map(|(index, port)| {
-                host.held_parts(service, port).into_iter().filter_map(move |part| {
-                    let name = match part.first == port.published {
-                        true => format!("port_{}_{index}", service.id),
-                        false => format!("port_{}_{index}_{}", service.id, part.first),
-                    };
-                    published(family, address, name, service, port, part)
-                })
-            });
-            // The kernel rejects the whole table if a frontend is duplicated, so keep only the
-            // first.
-            balancers.extend(
-                vips.chain(ports)
-                    .filter(|one| !one.targets.is_empty() && fronts.insert(key_of(one.frontend))),
-            );
-        }
-        let endpoints = desired.services.iter().flat_map(|service| &service.endpoints);
-        let endpoints = endpoints.flat_map(|endpoint| &endpoint.addresses);
-        let endpoints = endpoints
-            .filter_map(|(network, local_addresses)| address(network, *local_addresses))
-            .collect();
-        let ranges = desired.networks.iter().filter_map(|network| family.range(network, host));
-        let restricted_devices = host.restricted_devices.get(&family).cloned().unwrap_or_default();
-        let throttled = host.throttled.iter().filter(|one| family.has(**one)).copied().collect();
-        let idle = host.idle_ports.iter().filter(|(_, _, at)| at.is_none_or(|at| family.has(at)));
-        let refused = idle.map(|(protocol, port, at)| {
-            (*protocol, *port, at.filter(|address| !address.is_unspecified()))
-        });
-        let (networks, refused) = (ranges.collect(), refused.collect());
-        let targets = peers.as_ref().map(|_| targets(desired, address)).unwrap_or_default();
-        let source_ports =
-            SourcePorts::new(desired, &balancers, &host.reserved, host.first_local_port);
-        Self {
-            family,
-            networks,
-            local_addresses,
-            balancers,
-            endpoints,
-            peers,
-            restricted_devices,
-            throttled,
-            refused,
-            source_ports,
-            targets,
-            http_backends: desired.http_backends.as_ref().map(|backends| match family {
-                Family::V4 => backends.clone(),
-                Family::V6 => BTreeSet::new(),
-            }),
-            block_cloud_metadata: desired.block_cloud_metadata,
-        }
-    }
-
     /// Returns the cloud metadata addresses of this family that containers must not reach.
     pub(crate) fn blocked_metadata(&self) -> impl Iterator<Item = IpAddr> {
         let all = shoal_proto::net::cloud_metadata::ADDRESSES.into_iter();
         all.filter(|address| self.block_cloud_metadata && self.family.has(*address))
     }
 
-    /// Returns the host ports that the proxy has bound and the rules forward, on any address.
-    pub(crate) fn forwarded_ports(&self) -> BTreeSet<(Protocol, u16)> {
-        let port = |one: &LoadBalancer| match one.frontend {
-            Frontend::Port { protocol, published, is_bound, .. } => {
-                is_bound.then(|| published.ports().map(move |port| (protocol, port)))
-            }
-            Frontend::Vip(_) => None,
-        };
-        self.balancers.iter().filter_map(port).flatten().collect()
+    /// Returns whether any rule forwards a published port.
+    pub(crate) fn has_ports(&self) -> bool {
+        // Ports sort after VIPs.
+        matches!(self.balancers.get_max(), Some((Frontend::Port { .. }, _)))
     }
 }
 
-/// Returns the ingress targets of all local containers. Includes containers that are not ready yet,
-/// because peers may learn of their readiness first.
-fn targets(
-    desired: &Desired,
-    address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
-) -> BTreeSet<(IpAddr, Protocol, PortRange)> {
-    let mut ports: BTreeMap<&str, Vec<&PublishedPort>> = BTreeMap::new();
-    for service in &desired.services {
-        let ingress = service
-            .ports
-            .iter()
-            .filter(|port| port.mode == PortMode::Ingress && !port.requires_proxy());
-        ports.entry(&service.name).or_default().extend(ingress);
-    }
-    let mut targets = BTreeSet::new();
-    for container in &desired.containers {
-        let Some(ports) = ports.get(container.service.as_str()) else { continue };
-        let attachments = container.attachments.iter();
-        for address in
-            attachments.filter_map(|attachment| address(&attachment.network, attachment.address))
-        {
-            targets.extend(ports.iter().map(|port| (address, port.protocol, port.target_range())));
+impl Frontend {
+    /// Returns the frontend without its target port. The kernel rejects rules with equal keys.
+    pub(crate) fn key(self) -> Self {
+        match self {
+            Self::Vip(_) => self,
+            Self::Port { address, protocol, published, .. } => {
+                Self::Port { address, protocol, published, target: published, is_bound: true }
+            }
         }
     }
-    targets
-}
 
-/// Returns the load balancer for a published port, or `None` if the port is unallocated, served
-/// only by the proxy or bound to the other family.
-fn published(
-    family: Family,
-    address: impl Fn(&str, Ipv4Addr) -> Option<IpAddr>,
-    name: String,
-    service: &Service,
-    port: &PublishedPort,
-    part: PortRange,
-) -> Option<LoadBalancer> {
-    let at = port.host_ip.filter(|ip| !ip.is_unspecified());
-    // `0.0.0.0` covers only IPv4 and `::` only IPv6.
-    let is_of_other = port.host_ip.is_some_and(|ip| !family.has(ip));
-    if port.published == 0 || port.requires_proxy() || is_of_other {
-        return None;
-    }
-    let targets = service.targets(port).into_iter();
-    Some(LoadBalancer {
-        name,
-        frontend: Frontend::Port {
-            address: at,
-            protocol: port.protocol,
-            published: part,
-            target: port.slice(part).target_range(),
-            is_bound: port.is_bound(),
-        },
-        targets: targets.filter_map(|(network, own)| address(network, own)).collect(),
-        sticky: service.sticky,
-    })
-}
-
-/// Returns the frontend without its target port, for duplicate detection.
-fn key_of(frontend: Frontend) -> Frontend {
-    match frontend {
-        Frontend::Vip(_) => frontend,
-        Frontend::Port { address, protocol, published, .. } => {
-            Frontend::Port { address, protocol, published, target: published, is_bound: true }
+    /// Returns the host ports that the proxy has bound.
+    pub(crate) fn bound_ports(self) -> Vec<(Protocol, u16)> {
+        match self {
+            Self::Port { protocol, published, is_bound: true, .. } => {
+                published.ports().map(|port| (protocol, port)).collect()
+            }
+            _ => Vec::new(),
         }
     }
 }

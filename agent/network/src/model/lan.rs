@@ -48,10 +48,15 @@ impl DnsLeases {
     }
 }
 
-/// Adds the DNS network, and removes the overlay routes and published ports of LAN addresses.
-pub(crate) fn adapt(desired: &mut Desired, leases: &mut DnsLeases) {
+/// Returns the subnets of the LAN networks.
+pub(crate) fn subnets(desired: &Desired) -> Vec<Ipv4Net> {
     let lans = desired.networks.iter().filter(|network| network.lan.is_some());
-    let subnets: Vec<Ipv4Net> = lans.map(|network| network.subnet).collect();
+    lans.map(|network| network.subnet).collect()
+}
+
+/// Adds the DNS network, and attaches the containers on LAN networks to it.
+pub(crate) fn adapt(desired: &mut Desired, leases: &mut DnsLeases) {
+    let subnets = subnets(desired);
     if subnets.is_empty() {
         return;
     }
@@ -68,14 +73,5 @@ pub(crate) fn adapt(desired: &mut Desired, leases: &mut DnsLeases) {
             address,
             aliases: Vec::new(),
         }));
-    }
-    if let Some(overlay) = &mut desired.overlay {
-        overlay.routes.retain(|address, _| !is_on_lan(address));
-    }
-    for service in &mut desired.services {
-        let mut addresses = service.endpoints.iter().flat_map(|one| one.addresses.values());
-        if !service.endpoints.is_empty() && addresses.all(is_on_lan) {
-            service.ports.clear();
-        }
     }
 }

@@ -6,11 +6,11 @@
 //! keep their own port if it is in that range. This also keeps containers off ports below 1024,
 //! which NFS servers trust as root.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use crate::model::desired::{Desired, Protocol};
+use crate::model::collections::{CountedSet, OrdSet};
+use crate::model::desired::{Protocol, PublishedPort};
 use crate::model::firewall::{Frontend, LoadBalancer};
 use crate::model::port_range::PortRange;
 
@@ -39,45 +39,79 @@ impl Default for SourcePorts {
     fn default() -> Self {
         Self {
             range: EPHEMERAL,
-            preserved: BTreeSet::new(),
-            published: BTreeSet::new(),
+            preserved: OrdSet::new(),
+            published: OrdSet::new(),
             possible: EPHEMERAL,
         }
     }
 }
 
-impl SourcePorts {
-    /// Computes the policy. `reserved` lists the ports reserved for host services, and
+/// The ports and load balancers that affect the [`SourcePorts`]. Most do not.
+#[derive(Default)]
+pub(crate) struct SourcePortIndex {
+    published: CountedSet<(Protocol, PortRange)>,
+    /// Ports that are published on a specific address, and therefore never preserved.
+    on_one_address: CountedSet<PortRange>,
+    /// Candidates for [`SourcePorts::preserved`].
+    candidates: CountedSet<(IpAddr, PortRange)>,
+    /// Candidates that a change since the last policy may affect.
+    unchecked: Vec<(IpAddr, PortRange)>,
+    /// The reserved ports of the last policy.
+    reserved: Vec<RangeInclusive<u16>>,
+    last: SourcePorts,
+}
+
+impl SourcePortIndex {
+    /// Adds or removes a service's port.
+    pub(crate) fn count_port(&mut self, port: &PublishedPort, is_added: bool) {
+        let ports = port.host_range();
+        if EPHEMERAL.contains(&ports.last) {
+            self.published.count((port.protocol, ports), is_added);
+        }
+        if port.bind_ip().is_some() {
+            let before = self.on_one_address.len();
+            self.on_one_address.count(ports, is_added);
+            if self.on_one_address.len() != before {
+                self.unchecked
+                    .extend(self.candidates.iter().filter(|(_, own)| own.overlaps(ports)));
+            }
+        }
+    }
+
+    /// Adds or removes a load balancer.
+    pub(crate) fn count_balancer(&mut self, balancer: &LoadBalancer, is_added: bool) {
+        if let Frontend::Port { protocol: Protocol::Udp, published, target, .. } = balancer.frontend
+            && let [only] = balancer.targets[..]
+            && published == target
+        {
+            self.candidates.count((only, target), is_added);
+            self.unchecked.push((only, target));
+        }
+    }
+
+    /// Returns the current policy. `reserved` lists the ports reserved for host services, and
     /// `first_local` is the start of the host's ephemeral range.
-    pub(crate) fn new(
-        desired: &Desired,
-        balanced: &[LoadBalancer],
+    pub(crate) fn policy(
+        &mut self,
         reserved: &[RangeInclusive<u16>],
         first_local: Option<u16>,
-    ) -> Self {
+    ) -> SourcePorts {
         let (first, last) = EPHEMERAL.into_inner();
-        let possible = first_local.map_or(first, |preserved| preserved.min(first))..=last;
-        let ports = || desired.services.iter().flat_map(|service| &service.ports);
-        let published = ports().filter(|port| EPHEMERAL.contains(&port.host_range().last));
-        let published: BTreeSet<_> =
-            published.map(|port| (port.protocol, port.host_range())).collect();
-        let served =
-            published.iter().map(|(_, range)| range.ports()).chain(reserved.iter().cloned());
-        let at_one: Vec<PortRange> =
-            ports().filter(|port| port.bind_ip().is_some()).map(|port| port.host_range()).collect();
-        let preserved = balanced.iter().filter_map(|one| match (one.frontend, &one.targets[..]) {
-            (Frontend::Port { protocol: Protocol::Udp, published, target, .. }, [only]) => {
-                (published == target && !at_one.iter().any(|ports| ports.overlaps(published)))
-                    .then_some((*only, target))
-            }
-            _ => None,
-        });
-        Self {
-            range: widest_free_range(served.collect()),
-            preserved: preserved.collect(),
-            published,
-            possible,
+        self.last.possible = first_local.map_or(first, |local| local.min(first))..=last;
+        if self.last.published != *self.published || self.reserved != reserved {
+            let served = self.published.iter().map(|(_, range)| range.ports());
+            self.last.range = widest_free_range(served.chain(reserved.iter().cloned()).collect());
+            self.reserved = reserved.to_vec();
         }
+        self.last.published = self.published.snapshot();
+        for candidate in self.unchecked.drain(..) {
+            let is_excluded = self.on_one_address.iter().any(|ports| ports.overlaps(candidate.1));
+            match self.candidates.contains(&candidate) && !is_excluded {
+                true => self.last.preserved.insert(candidate),
+                false => self.last.preserved.remove(&candidate),
+            };
+        }
+        self.last.clone()
     }
 }
 
@@ -100,7 +134,7 @@ mod tests {
 
     #[test]
     fn possible_ports_cover_host_and_container_ranges() {
-        let possible = |first| SourcePorts::new(&Desired::default(), &[], &[], first).possible;
+        let possible = |first| SourcePortIndex::default().policy(&[], first).possible;
         assert_eq!(
             [Some(1024), Some(50_000), None].map(possible),
             [1024..=65_535, EPHEMERAL, EPHEMERAL]

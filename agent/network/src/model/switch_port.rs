@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::desired::{Desired, Network};
+use crate::model::collections::{CountedSet, OrdMap, entry_changes};
+use crate::model::desired::{Desired, Network, NetworkId, Service};
 
 /// Maximum number of floating addresses per port. Each adds instructions to the port's filter.
 const MAX_FLOATING_ADDRESSES: usize = 256;
@@ -40,11 +42,16 @@ pub(crate) fn assign_addresses(
     ports: &Ports,
     configured: &BTreeMap<String, BTreeSet<IpAddr>>,
     desired: &Desired,
+    index: &mut VipIndex,
 ) -> Ports {
-    let vips = desired.services.iter().flat_map(|service| service.vips.values().copied());
-    let local = ports.values().flat_map(|port| [port.address, port.network.gateway]);
-    let taken: BTreeSet<Ipv4Addr> = vips.chain(local).collect();
-    let is_free = |address| !taken.contains(&address) && !desired.allocated.contains(&address);
+    index.update(desired);
+    let local: BTreeSet<Ipv4Addr> =
+        ports.values().flat_map(|port| [port.address, port.network.gateway]).collect();
+    let is_free = |address: Ipv4Addr| {
+        !(local.contains(&address)
+            || index.all.contains(&address)
+            || desired.allocated.contains(&address))
+    };
     let (mut updated, mut claims) = (Ports::new(), Vec::new());
     for (name, addresses) in configured {
         let Some(port @ Port { network, .. }) = ports.get(name) else { continue };
@@ -61,7 +68,7 @@ pub(crate) fn assign_addresses(
             let rank = (!port.claimed.contains(address), port.floating.contains(address));
             claims.push((rank, (&network.id, *address), name));
         }
-        let (floating, vips) = (BTreeSet::new(), vips_of(port, desired));
+        let (floating, vips) = (BTreeSet::new(), index.vips_of(port));
         updated.insert(name.clone(), Port { claimed, floating, vips, ..port.clone() });
     }
     claims.sort();
@@ -74,13 +81,33 @@ pub(crate) fn assign_addresses(
     updated
 }
 
-/// Returns the VIPs of the services whose first local endpoint is `port`.
-fn vips_of(port: &Port, desired: &Desired) -> BTreeSet<IpAddr> {
-    let network = &port.network;
-    let services = desired.services.iter().filter(|service| {
-        let first = service.endpoints.iter().find(|endpoint| endpoint.local);
-        first.is_some_and(|first| first.addresses.get(&network.id) == Some(&port.address))
-    });
-    let vips = services.filter_map(|service| service.vips.get(&network.id));
-    vips.flat_map(|vip| network.dual_stack(*vip)).collect()
+/// The VIPs of all services.
+#[derive(Default)]
+pub(crate) struct VipIndex {
+    services: OrdMap<String, Arc<Service>>,
+    all: CountedSet<Ipv4Addr>,
+    /// (network, address of a service's first local endpoint, the service's VIP).
+    local: CountedSet<(NetworkId, Ipv4Addr, Ipv4Addr)>,
+}
+
+impl VipIndex {
+    fn update(&mut self, desired: &Desired) {
+        for (_, service, is_added) in entry_changes(&self.services, &desired.services) {
+            let first = service.endpoints.iter().find(|endpoint| endpoint.local);
+            for (network, vip) in &service.vips {
+                self.all.count(*vip, is_added);
+                if let Some(address) = first.and_then(|first| first.addresses.get(network)) {
+                    self.local.count((network.clone(), *address, *vip), is_added);
+                }
+            }
+        }
+        self.services = desired.services.clone();
+    }
+
+    /// Returns the VIPs of the services whose first local endpoint is `port`.
+    fn vips_of(&self, port: &Port) -> BTreeSet<IpAddr> {
+        let own =
+            self.local.iter().filter(|(id, at, _)| *at == port.address && *id == port.network.id);
+        own.flat_map(|(.., vip)| port.network.dual_stack(*vip)).collect()
+    }
 }

@@ -1,11 +1,11 @@
 //! The traffic that other firewalls on the host must let through.
 
-use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::model::desired::Protocol;
-use crate::model::firewall::Family;
+use crate::model::collections::{CountedSet, OrdSet};
+use crate::model::desired::{PortMode, Protocol};
+use crate::model::firewall::{Family, ServiceSnapshot};
 use crate::model::port_range::PortRange;
 
 /// The traffic that the node currently needs.
@@ -16,7 +16,7 @@ pub(crate) struct Traffic {
     /// Address families in which it forwards published ports.
     pub(crate) published: Vec<Family>,
     pub(crate) peers: Vec<Ipv4Addr>,
-    pub(crate) listeners: BTreeSet<Listener>,
+    pub(crate) listeners: OrdSet<Listener>,
 }
 
 /// Ports on which the host itself receives connections. Displayed as `443/tcp`.
@@ -56,8 +56,76 @@ impl Listener {
         Self { purpose, protocol, ports: port.into(), address: None }
     }
 
+    /// Returns whether other hosts can connect to the listener's address.
+    pub(crate) fn is_external(&self, has_ipv6: bool) -> bool {
+        self.address.is_none_or(|at| !at.is_loopback() && (has_ipv6 || at.is_ipv4()))
+    }
+
     /// Returns whether only other nodes connect to the port.
     pub(crate) fn is_for_peers(&self) -> bool {
         matches!(self.purpose, Purpose::Cluster | Purpose::Vxlan)
+    }
+}
+
+/// The published ports whose remote clients the proxy serves: all clients with the PROXY protocol,
+/// and otherwise those that use IPv6. A port that another process holds is left out.
+#[derive(Default)]
+pub(crate) struct ProxiedPorts {
+    snapshot: ServiceSnapshot,
+    with_ipv6: CountedSet<Listener>,
+    without_ipv6: CountedSet<Listener>,
+}
+
+impl ProxiedPorts {
+    pub(crate) fn update(&mut self, now: ServiceSnapshot) {
+        for id in now.changed_since(&self.snapshot) {
+            self.with_ipv6.replace(proxied(&self.snapshot, id, true), proxied(&now, id, true));
+            self.without_ipv6.replace(proxied(&self.snapshot, id, false), proxied(&now, id, false));
+        }
+        self.snapshot = now;
+    }
+
+    /// Returns the listeners of a host with or without an IPv6 address.
+    pub(crate) fn listeners(&self, has_ipv6: bool) -> OrdSet<Listener> {
+        if has_ipv6 { self.with_ipv6.snapshot() } else { self.without_ipv6.snapshot() }
+    }
+}
+
+fn proxied(snapshot: &ServiceSnapshot, id: &str, has_ipv6: bool) -> Vec<Listener> {
+    let mut listeners = Vec::new();
+    let Some(service) = snapshot.services.get(id) else { return listeners };
+    let is_local = service.endpoints.iter().any(|one| one.is_published_locally());
+    for port in service.ports.iter().filter(|port| port.published != 0 && port.is_bound()) {
+        let address = match port.host_ip {
+            _ if port.mode == PortMode::Host && !is_local => continue,
+            address if port.proxy_protocol => address,
+            Some(address) if address.is_ipv4() => continue,
+            address => address.or(Some(Ipv6Addr::UNSPECIFIED.into())),
+        };
+        let (purpose, protocol) = (Purpose::Published, port.protocol);
+        let parts = snapshot.held_parts(service, port).into_iter();
+        listeners.extend(parts.map(|ports| Listener { purpose, protocol, ports, address }));
+    }
+    listeners.retain(|one| one.is_external(has_ipv6));
+    listeners
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::testing::random_steps;
+
+    #[test]
+    fn updates_equal_full_recomputation() {
+        let mut ports = ProxiedPorts::default();
+        for (number, step) in random_steps().enumerate() {
+            ports.update(ServiceSnapshot::new(&step.desired, &step.host));
+            for has_ipv6 in [false, true] {
+                let ids = step.desired.services.keys();
+                let all: OrdSet<Listener> =
+                    ids.flat_map(|id| proxied(&ports.snapshot, id, has_ipv6)).collect();
+                assert_eq!(ports.listeners(has_ipv6), all, "step {number}");
+            }
+        }
     }
 }

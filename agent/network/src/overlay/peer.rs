@@ -1,6 +1,5 @@
 //! Per-peer kernel state: FDB and neighbor entries, routes to remote containers, and return routes.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures_util::TryStreamExt;
@@ -15,6 +14,7 @@ use super::route_check::RoutingEntry;
 use super::{MIN_IPV6_MTU, NextHop};
 use crate::error::NetworkError;
 use crate::kernel::link;
+use crate::model::collections::OrdMap;
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
 use crate::model::firewall::Family;
 use crate::model::name;
@@ -303,7 +303,7 @@ async fn delete_route(netlink: &Handle, route: RouteMessage) -> Result<(), Netwo
 pub(super) async fn routes(
     netlink: &Handle,
     index: u32,
-) -> Result<BTreeMap<IpAddr, NextHop>, NetworkError> {
+) -> Result<OrdMap<IpAddr, NextHop>, NetworkError> {
     let all = link::routes(netlink).await?;
     let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
     let own = all.into_iter().filter(|(net, device)| *device == index && is_host(net));

@@ -196,7 +196,7 @@ fn with_peer() -> Desired {
     let overlay = Overlay {
         local_addr: NODE,
         peers,
-        routes: [(REMOTE_CONTAINER, PEER)].into(),
+        routes: vec![(REMOTE_CONTAINER, PEER)].into(),
         addresses: Default::default(),
     };
     let port = PublishedPort {
@@ -210,7 +210,8 @@ fn with_peer() -> Desired {
     };
     let name = "names".to_owned();
     let service = Service { id: name.clone(), name, ports: vec![port], ..Service::default() };
-    let mut desired = Desired { overlay: Some(overlay), services: vec![service], ..desired() };
+    let mut desired =
+        Desired { overlay: Some(overlay), services: Service::by_id([service]), ..desired() };
     desired.containers[0].service = "names".to_owned();
     desired
 }
@@ -267,7 +268,7 @@ pub(crate) fn proxy_only_port_rejects_other_networks() {
     let other = neighbour("up0", "192.0.2");
     for (kind, is_loopback) in FIREWALLS.into_iter().zip([true, false]) {
         let mut desired = with_peer();
-        let port = &mut desired.services[0].ports[0];
+        let port = &mut desired.service_mut("names").unwrap().ports[0];
         port.host_ip = is_loopback.then_some(Ipv4Addr::LOCALHOST.into());
         port.proxy_protocol = !is_loopback;
         let dir = tempfile::tempdir().unwrap();
@@ -300,7 +301,7 @@ pub(crate) fn unresponsive_node_cannot_reach_reassigned_address() {
         id.clone_into(&mut desired.containers[0].service);
         let addresses = [(network().id, ADDRESS)].into();
         let endpoint = (id == "names").then(|| Endpoint { addresses, ..Endpoint::default() });
-        desired.services[0].endpoints.extend(endpoint);
+        desired.service_mut("names").unwrap().endpoints.extend(endpoint);
         desired
     };
     for (kind, first) in FIREWALLS.into_iter().zip([7000, 7100]) {
@@ -476,7 +477,7 @@ pub(crate) fn node_local_addresses_are_masqueraded_to_peers() {
         Attachment { network: own.id.clone(), address, aliases: Vec::new() };
     let addresses = [(network().id, REMOTE_CONTAINER)].into();
     let default_network = Some(network().id);
-    desired.services[0].endpoints =
+    desired.service_mut("names").unwrap().endpoints =
         vec![Endpoint { addresses, default_network, ..Endpoint::default() }];
     for kind in FIREWALLS {
         let dir = tempfile::tempdir().unwrap();

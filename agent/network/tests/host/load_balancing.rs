@@ -163,22 +163,22 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
     let engine = fixture::engine(kind, dir.path()).await;
     let mut desired = Desired {
         networks: vec![network()],
-        services: (0..SERVICES).map(service).collect(),
+        services: Service::by_id((0..SERVICES).map(service)),
         ..Desired::default()
     };
     let begin = Instant::now();
     let report = engine.apply(&desired).await.unwrap();
     assert!(report.ports.is_empty(), "{report:?}");
     println!("{kind}: {SERVICES} services after {:.2} s", begin.elapsed().as_secs_f64());
-    let sample: Vec<usize> = (0..desired.services.len()).step_by(SAMPLE_STRIDE).collect();
+    let sample: Vec<String> = desired.services.keys().step_by(SAMPLE_STRIDE).cloned().collect();
     // An extra address that no service uses yet.
     let spare = address(SERVICES * (ENDPOINTS + 1));
-    let sampled = sample.iter().flat_map(|number| addresses(&desired.services[*number]));
+    let sampled = sample.iter().flat_map(|id| addresses(&desired.services[id]));
     let sampled: Vec<Ipv4Addr> = sampled.chain([spare]).collect();
     attach_endpoints(&engine, containers, &sampled).await;
 
-    for number in &sample {
-        let service = &desired.services[*number];
+    for id in &sample {
+        let service = &desired.services[id];
         let twice: BTreeMap<Ipv4Addr, usize> =
             addresses(service).into_iter().map(|address| (address, 2)).collect();
         let count = addresses(service).len() * 2;
@@ -186,15 +186,15 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
         assert_eq!(clients.by_published_port(service, count), twice, "{kind}: {}", service.name);
     }
 
-    let service = &desired.services[sample[sample.len() / 2]];
+    let service = &desired.services[&sample[sample.len() / 2]];
     let by_address = clients.by_vip(service, CONNECTIONS);
     assert_balanced(&format!("{kind}, by VIP"), &by_address, &addresses(service));
     let by_port = clients.by_published_port(service, CONNECTIONS);
     assert_balanced(&format!("{kind}, by published port"), &by_port, &addresses(service));
 
     // Replace one endpoint.
-    let last = *sample.last().unwrap();
-    desired.services[last].endpoints[0] = endpoint(0, spare);
+    let last = sample.last().unwrap();
+    desired.service_mut(last).unwrap().endpoints[0] = endpoint(0, spare);
     let begin = Instant::now();
     engine.apply(&desired).await.unwrap();
     println!("{kind}: endpoint updated in {:.1} ms", begin.elapsed().as_secs_f64() * 1000.0);

@@ -15,7 +15,7 @@ fn with_peer() -> Desired {
     let overlay = Overlay {
         local_addr: [192, 0, 2, 1].into(),
         peers: [([192, 0, 2, 2].into(), Peer { port: 2377, is_unresponsive: false })].into(),
-        routes: [].into(),
+        routes: Default::default(),
         addresses: [].into(),
     };
     Desired { overlay: Some(overlay), ..desired() }

@@ -43,7 +43,8 @@ pub(crate) fn publishing(ports: &[u16]) -> Desired {
         endpoints: vec![endpoint],
         ..Service::default()
     };
-    let mut desired = Desired { services: vec![service], ..crate::host_protection::desired() };
+    let mut desired =
+        Desired { services: Service::by_id([service]), ..crate::host_protection::desired() };
     let mut attacker = Container { id: "thief".to_owned(), ..desired.containers[0].clone() };
     attacker.attachments[0].address = ATTACKER;
     desired.containers.push(attacker);
@@ -170,7 +171,7 @@ pub(crate) fn host_flow_is_not_remapped_to_published_port() {
 pub(crate) fn colliding_host_flows_use_ephemeral_ports() {
     let vip = Ipv4Addr::new(10, 64, 0, 2);
     let mut desired = publishing(&[]);
-    desired.services[0].vips.insert(network().id, vip);
+    desired.service_mut("sip").unwrap().vips.insert(network().id, vip);
     for (kind, first) in FIREWALLS.into_iter().zip([0, 100]) {
         let dir = tempfile::tempdir().unwrap();
         fixture::block_on(async {
@@ -245,7 +246,8 @@ pub(crate) fn published_port_flow_is_flushed_with_either_endpoint() {
         let client = socket(&outside, 0);
         client.send_to(b"first", (NODE, 7000)).unwrap();
         fixture::receive(&served).unwrap();
-        (desired.containers[0].id, desired.services[0].ports) = ("last".to_owned(), Vec::new());
+        (desired.containers[0].id, desired.service_mut("sip").unwrap().ports) =
+            ("last".to_owned(), Vec::new());
         engine.apply(&desired).await.unwrap();
         client.send_to(b"client's", (NODE, 7000)).unwrap();
         assert!(
@@ -405,12 +407,13 @@ pub(crate) fn udp_flows_follow_reassigned_port() {
     fixture::block_on(async {
         let engine = fixture::engine(FIREWALLS[0], dir.path()).await;
         let mut desired = publishing(&[7000]);
-        let mut second = Service { id: "next".to_owned(), ..desired.services[0].clone() };
+        let mut second =
+            Service { id: "next".to_owned(), ..Service::clone(&desired.services["sip"]) };
         second.endpoints[0].addresses.insert("net".to_owned(), ATTACKER);
         // Use a target port that differs from the published port for both services.
-        desired.services[0].ports[0].target = 7;
+        desired.service_mut("sip").unwrap().ports[0].target = 7;
         second.ports.clear();
-        desired.services.push(second);
+        desired.insert_service(second);
         engine.apply(&desired).await.unwrap();
         engine.finish_recovery();
         let (first, next) = (idle(), idle());
@@ -419,7 +422,8 @@ pub(crate) fn udp_flows_follow_reassigned_port() {
         let (before, after, client) = (socket(&first, 7), socket(&next, 7), socket(&outside, 0));
         client.send_to(&[], (NODE, 7000)).unwrap();
         fixture::receive(&before).unwrap();
-        desired.services[1].ports = std::mem::take(&mut desired.services[0].ports);
+        desired.service_mut("next").unwrap().ports =
+            std::mem::take(&mut desired.service_mut("sip").unwrap().ports);
         engine.apply(&desired).await.unwrap();
         after.set_nonblocking(true).unwrap();
         let send_and_receive =
@@ -430,8 +434,8 @@ pub(crate) fn udp_flows_follow_reassigned_port() {
         // A client that sent to the port before it was published must still be forwarded by DNAT
         // with its source preserved, not through the proxy.
         client.send_to(&[], (NODE, 7001)).unwrap();
-        let late = PublishedPort { published: 7001, ..desired.services[1].ports[0].clone() };
-        desired.services[0].ports.push(late);
+        let late = PublishedPort { published: 7001, ..desired.services["next"].ports[0].clone() };
+        desired.service_mut("sip").unwrap().ports.push(late);
         engine.apply(&desired).await.unwrap();
         before.set_nonblocking(true).unwrap();
         let sender = || {
@@ -466,7 +470,7 @@ pub(crate) fn syn_in_reply_direction_is_dropped() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             let mut desired = publishing(&[443]);
-            desired.services[0].ports[0].protocol = Protocol::Tcp;
+            desired.service_mut("sip").unwrap().ports[0].protocol = Protocol::Tcp;
             engine.apply(&desired).await.unwrap();
             let server = idle();
             attach(&engine, "one", &server, SERVER).await;

@@ -73,7 +73,7 @@ fn desired(ports: Vec<PublishedPort>) -> Desired {
         endpoints: vec![endpoint],
         ..Service::default()
     };
-    Desired { networks: vec![network()], services: vec![service], ..Desired::default() }
+    Desired { networks: vec![network()], services: Service::by_id([service]), ..Desired::default() }
 }
 
 pub(crate) fn host_process_keeps_its_bound_port() {
@@ -117,7 +117,7 @@ pub(crate) fn host_process_keeps_its_bound_port() {
             .await;
             let mut contested = desired.clone();
             let ports = vec![published(8080)];
-            contested.services.push(Service { id: "a".to_owned(), ports, ..Service::default() });
+            contested.insert_service(Service { id: "a".to_owned(), ports, ..Service::default() });
             engine.apply(&contested).await.unwrap();
             assert_eq!(response(), "container", "{kind}: a service with a lower ID took the port");
             engine.detach("one").await.unwrap();
@@ -297,7 +297,7 @@ pub(crate) fn port_without_endpoints_refuses_connections() {
             let engine = fixture::engine(kind, dir.path()).await;
             let mut desired = desired(both(published(8080)).into());
             desired.networks = vec![network];
-            desired.services[0].endpoints.clear();
+            desired.service_mut("web").unwrap().endpoints.clear();
             // A container that is about to start claims a port.
             let next = both(PublishedPort { mode: PortMode::Host, ..published(9090) });
             engine.claim_ports("next", &web(), &next).await.unwrap();
@@ -335,7 +335,7 @@ pub(crate) fn established_connection_survives_endpoint_removal() {
                 assert_eq!(&response, word, "{kind}");
             };
             assert_echo(b"one ");
-            desired.services[0].endpoints.clear();
+            desired.service_mut("web").unwrap().endpoints.clear();
             engine.apply(&desired).await.unwrap();
             assert_echo(b"more");
             let error = TcpStream::connect((Ipv4Addr::LOCALHOST, 8080)).unwrap_err();

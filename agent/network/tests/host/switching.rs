@@ -31,7 +31,7 @@ pub(crate) fn desired() -> Desired {
     let service = Service { id: "vpn".to_owned(), vips: at(8), endpoints, ..Service::default() };
     Desired {
         networks: vec![network(1), network(2)],
-        services: vec![service],
+        services: Service::by_id([service]),
         ..Desired::default()
     }
 }

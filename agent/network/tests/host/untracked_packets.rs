@@ -55,8 +55,10 @@ pub(crate) fn container_cannot_hijack_untracked_connection() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             let mut desired = publishing(&[33_000]);
-            desired.services[0].ports[0].protocol = Protocol::Tcp;
-            desired.services[0].endpoints[0].addresses.insert("net".to_owned(), ATTACKER);
+            desired.service_mut("sip").unwrap().ports[0].protocol = Protocol::Tcp;
+            desired.service_mut("sip").unwrap().endpoints[0]
+                .addresses
+                .insert("net".to_owned(), ATTACKER);
             engine.apply(&desired).await.unwrap();
             let attacker = idle();
             attach(&engine, "thief", &attacker, ATTACKER).await;
@@ -110,7 +112,7 @@ pub(crate) fn invalid_packets_to_published_ports_are_dropped() {
         fixture::block_on(async {
             let engine = fixture::engine(kind, dir.path()).await;
             let mut desired = publishing(&[80, 80]);
-            desired.services[0].ports[0].protocol = Protocol::Tcp;
+            desired.service_mut("sip").unwrap().ports[0].protocol = Protocol::Tcp;
             engine.apply(&desired).await.unwrap();
             attach(&engine, "server", &idle(), SERVER).await;
             let here = Path::new("/proc/thread-self/ns/net");

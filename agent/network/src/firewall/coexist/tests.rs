@@ -27,7 +27,7 @@ fn traffic() -> Traffic {
         Listener::new(Purpose::Vxlan, Protocol::Udp, 2377),
     ];
     let (families, peers) = (vec![Family::V4], vec![[192, 0, 2, 2].into()]);
-    Traffic { families, peers, listeners: listeners.into(), ..Traffic::default() }
+    Traffic { families, peers, listeners: listeners.into_iter().collect(), ..Traffic::default() }
 }
 
 fn findings(survey: &Survey) -> Vec<Finding> {

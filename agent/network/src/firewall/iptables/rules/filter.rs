@@ -158,7 +158,7 @@ impl RuleBuilder<'_> {
             "INVALID",
             "-p tcp -m tcp --tcp-flags SYN NONE -j RETURN".to_owned(),
         );
-        for (protocol, port) in PortRange::join(self.view.forwarded_ports()) {
+        for (protocol, port) in PortRange::join(self.view.forwarded_ports.clone()) {
             let port = port.iptables();
             self.add(
                 Table::Filter,
@@ -171,7 +171,7 @@ impl RuleBuilder<'_> {
     /// Drops replies to host flows whose source port was remapped to a published port after a
     /// conntrack clash. Such flows would intercept client traffic.
     fn drop_remapped_ports(&mut self) {
-        let (ports, remapped) = (self.view.forwarded_ports(), self.chains.named("REMAPPED"));
+        let (ports, remapped) = (self.view.forwarded_ports.clone(), self.chains.named("REMAPPED"));
         if !ports.is_empty() {
             let reply = "-m conntrack --ctstate SNAT --ctdir REPLY";
             self.add(Table::Filter, "INPUT", format!("{reply} -j {remapped}"));

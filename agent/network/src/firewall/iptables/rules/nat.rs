@@ -108,7 +108,7 @@ impl RuleBuilder<'_> {
         }
         let mut by_network = BTreeMap::<usize, String>::new();
         let mut elsewhere = Vec::new();
-        for balanced in &self.view.balancers {
+        for balanced in self.view.balancers.values() {
             let Frontend::Vip(vip) = balanced.frontend else { continue };
             let jump = format!("-d {vip} -j {}", self.chains.hashed(&balanced.name));
             match self.view.networks.iter().position(|network| network.subnet.contains(&vip)) {
@@ -127,7 +127,7 @@ impl RuleBuilder<'_> {
             self.add(Table::Nat, "OUTPUT", format!("-d {subnet} -j {chain}"));
         }
         elsewhere.into_iter().for_each(|jump| self.add(Table::Nat, "OUTPUT", jump));
-        for balanced in &self.view.balancers {
+        for balanced in self.view.balancers.values() {
             for rule in load_balance::rules(self.view.family, balanced) {
                 self.add_hashed(Table::Nat, &balanced.name, rule);
             }
@@ -138,7 +138,7 @@ impl RuleBuilder<'_> {
     pub(super) fn ports(&mut self) {
         let mut unbound = Vec::new();
         let mut rules = BTreeMap::<bool, Vec<String>>::new();
-        for balanced in &self.view.balancers {
+        for balanced in self.view.balancers.values() {
             let Frontend::Port { address, protocol, published, is_bound, .. } = balanced.frontend
             else {
                 continue;
@@ -172,7 +172,7 @@ impl RuleBuilder<'_> {
         // Hairpin NAT: a container that is load balanced to itself sees the gateway as the client.
         let view = self.view;
         let targets: BTreeSet<&IpAddr> =
-            view.balancers.iter().flat_map(|one| &one.targets).collect();
+            view.balancers.values().flat_map(|one| &one.targets).collect();
         let own = view.local_addresses.iter().filter(|address| targets.contains(address));
         for address in own {
             let network = view.networks.iter().find(|network| network.subnet.contains(address));

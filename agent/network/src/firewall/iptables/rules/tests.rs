@@ -1,13 +1,14 @@
 //! Golden tests for the iptables rules. Each file in `golden/` is valid input for
 //! `iptables-restore --noflush`, or `ip6tables-restore` for IPv6.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::restore_script;
 use super::super::save_parser::Listing;
 use super::*;
 use crate::firewall::golden;
+use crate::model::collections::{OrdMap, OrdSet};
 use crate::model::conntrack_marks;
 use crate::model::desired::Protocol;
 use crate::model::firewall::{Device, Frontend, LoadBalancer, OverlayPeers};
@@ -47,16 +48,25 @@ fn view(networks: Vec<Subnet>) -> FirewallModel {
         family: Family::V4,
         networks,
         local_addresses: [address(1, 11)].into(),
-        balancers: Vec::new(),
-        endpoints: BTreeSet::new(),
+        balancers: OrdMap::new(),
+        forwarded_ports: OrdSet::new(),
+        endpoints: OrdSet::new(),
         peers: None,
         restricted_devices: Vec::new(),
         throttled: BTreeSet::new(),
-        refused: BTreeSet::new(),
+        refused: OrdSet::new(),
         source_ports: SourcePorts::default(),
         targets: BTreeSet::new(),
         http_backends: None,
         block_cloud_metadata: false,
+    }
+}
+
+fn balanced(networks: Vec<Subnet>, balancers: Vec<LoadBalancer>) -> FirewallModel {
+    FirewallModel {
+        forwarded_ports: balancers.iter().flat_map(|one| one.frontend.bound_ports()).collect(),
+        balancers: balancers.into_iter().map(|one| (one.frontend.key(), one)).collect(),
+        ..view(networks)
     }
 }
 
@@ -99,7 +109,7 @@ fn vip_balances_round_robin_for_network_and_host() {
     let networks = vec![range(1), Subnet { internal: true, ..range(2) }];
     let elsewhere = vip("far", address(9, 2), &[address(9, 11)]);
     let balancers = vec![vip("web", address(1, 2), &three()), elsewhere];
-    let view = FirewallModel { balancers, ..view(networks) };
+    let view = balanced(networks, balancers);
     assert_text(&view, "service_vip.rules");
 }
 
@@ -114,7 +124,7 @@ fn forwards_published_ports_with_specific_addresses_first() {
         port(Protocol::Sctp, 3868, 3868, &three()[..1]),
         LoadBalancer { name: "port_web_at".to_owned(), ..at_one },
     ];
-    let view = FirewallModel { balancers, ..view(vec![range(1)]) };
+    let view = balanced(vec![range(1)], balancers);
     assert_text(&view, "published_ports.rules");
 }
 
@@ -125,7 +135,11 @@ fn rejects_ports_without_endpoints_per_protocol() {
         (Protocol::Tcp, 8443, Some("::1".parse().unwrap())),
         (Protocol::Udp, 53, None),
     ];
-    let six = FirewallModel { family: Family::V6, refused: refused.into(), ..view(Vec::new()) };
+    let six = FirewallModel {
+        family: Family::V6,
+        refused: refused.into_iter().collect(),
+        ..view(Vec::new())
+    };
     assert_eq!(
         restore_script::full_rewrite(&chains(), &Listing::default(), &rules(&six)),
         "*filter\n:SHOAL-INPUT - [0:0]\n-I INPUT -j SHOAL-INPUT\n\
@@ -149,7 +163,7 @@ fn others(home: IpAddr) -> OverlayPeers {
         accept_vxlan: true,
         local_addr: node(11),
         marks: vec![(node(12), conntrack_marks::MARK | 1), (node(13), conntrack_marks::MARK | 2)],
-        container_nodes: BTreeMap::from([(home, node(12))]),
+        container_nodes: OrdMap::unit(home, node(12)),
     }
 }
 
@@ -157,7 +171,7 @@ fn others(home: IpAddr) -> OverlayPeers {
 fn routes_replies_through_forwarding_node() {
     let balancers = vec![port(Protocol::Tcp, 8080, 80, &[address(1, 12)])];
     let peers = Some(others(address(1, 12)));
-    let view = FirewallModel { balancers, peers, ..view(vec![range(1)]) };
+    let view = FirewallModel { peers, ..balanced(vec![range(1)], balancers) };
     assert_text(&view, "other_nodes.rules");
 }
 
@@ -172,9 +186,8 @@ fn ipv6_rules_allow_neighbor_discovery() {
     let view = FirewallModel {
         family: Family::V6,
         local_addresses: [targets[0]].into(),
-        balancers,
         peers: Some(others(targets[1])),
-        ..view(vec![network])
+        ..balanced(vec![network], balancers)
     };
     assert_text(&view, "ipv6.rules");
 }
@@ -196,7 +209,7 @@ fn redirects_or_rejects_dns_queries() {
 #[test]
 fn protects_host_and_peers_without_networks() {
     let balancers = vec![vip("web", address(1, 2), &three())];
-    let idle = FirewallModel { balancers, ..view(Vec::new()) };
+    let idle = balanced(Vec::new(), balancers);
     assert!(rules(&idle).is_empty());
     let device = |name: &str, is_bridge| Device { name: name.to_owned(), is_bridge };
     let restricted_devices = vec![device("br0", true), device("eth0", false)];
@@ -214,7 +227,7 @@ fn adding_endpoint_rewrites_only_service_chain() {
             vip("db", address(1, 3), &three()[..1]),
             vip("web", address(1, 2), &three()[1..count]),
         ];
-        rules(&FirewallModel { balancers, ..view(vec![range(1)]) })
+        rules(&balanced(vec![range(1)], balancers))
     };
     let change =
         |from: usize, to: usize| restore_script::incremental(&chains(), &of(from), &of(to));
@@ -247,7 +260,7 @@ fn removes_obsolete_chains_and_jumps() {
 #[test]
 fn non_endpoint_containers_do_not_change_rules() {
     let balancers = vec![vip("web", address(1, 2), &three())];
-    let with = FirewallModel { balancers, ..view(vec![range(1)]) };
+    let with = balanced(vec![range(1)], balancers);
     let mut more = with.clone();
     more.local_addresses.insert(address(1, 77));
     assert_eq!(rules(&with), rules(&more));
@@ -257,7 +270,7 @@ fn non_endpoint_containers_do_not_change_rules() {
 fn declares_all_jump_targets_without_peers() {
     let alone = OverlayPeers {
         marks: Vec::new(),
-        container_nodes: BTreeMap::new(),
+        container_nodes: OrdMap::new(),
         ..others(address(1, 12))
     };
     let view = FirewallModel { peers: Some(alone), ..view(vec![range(1)]) };

@@ -1,0 +1,149 @@
+//! Reduces the desired state to the peers, routes and endpoints that this node can use.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use ipnet::Ipv4Net;
+
+use crate::model::collections::{OrdMap, map_changes, set_entry};
+use crate::model::desired::{Desired, Exposure, Service};
+use crate::model::lan;
+
+type Routes = OrdMap<Ipv4Addr, Ipv4Addr>;
+type Services = OrdMap<String, Arc<Service>>;
+
+/// The usable part of the desired state. Successive results share their unchanged parts.
+#[derive(Default)]
+pub(crate) struct EffectiveState {
+    exclusions: Exclusions,
+    desired_routes: Routes,
+    desired_services: Services,
+    routes: Routes,
+    services: Services,
+}
+
+#[derive(Default, PartialEq)]
+struct Exclusions {
+    /// Subnets whose traffic bypasses the host.
+    lans: Vec<Ipv4Net>,
+    /// Nodes that get no routes.
+    invalid: BTreeSet<Ipv4Addr>,
+    /// Nodes that get no new connections.
+    unusable: BTreeSet<Ipv4Addr>,
+}
+
+impl EffectiveState {
+    /// Returns `desired` in canonical order, without the routes to `invalid` nodes and without the
+    /// endpoints on those or on `unreachable` nodes. Their peer entries are marked unresponsive.
+    pub(crate) fn update(
+        &mut self,
+        desired: &Desired,
+        invalid: &BTreeSet<Ipv4Addr>,
+        unreachable: &BTreeSet<Ipv4Addr>,
+    ) -> Desired {
+        let exclusions = Exclusions {
+            lans: lan::subnets(desired),
+            invalid: invalid.clone(),
+            unusable: invalid | unreachable,
+        };
+        let routes = desired.overlay.as_ref().map(|one| one.routes.clone()).unwrap_or_default();
+        let mut affects_all = exclusions != self.exclusions;
+        for address in affected_keys(&self.desired_routes, &routes, affects_all) {
+            let node = routes.get(address).copied();
+            let node =
+                node.filter(|node| !invalid.contains(node) && !exclusions.is_on_lan(address));
+            set_entry(&mut self.routes, address, node);
+            // Any service may list the address. This happens only while a node is unusable.
+            affects_all |= exclusions.is_unusable(address, &self.desired_routes)
+                != exclusions.is_unusable(address, &routes);
+        }
+        for id in affected_keys(&self.desired_services, &desired.services, affects_all) {
+            let service = desired.services.get(id).map(|one| exclusions.apply(one, &routes));
+            set_entry(&mut self.services, id, service);
+        }
+        let mut effective = Desired { services: self.services.clone(), ..desired.clone() };
+        effective.networks.sort_by(|a, b| a.id.cmp(&b.id));
+        effective.containers.sort_by(|a, b| a.id.cmp(&b.id));
+        if let Some(overlay) = &mut effective.overlay {
+            overlay.routes = self.routes.clone();
+            for (node, peer) in &mut overlay.peers {
+                peer.is_unresponsive |= exclusions.unusable.contains(node);
+            }
+        }
+        (self.exclusions, self.desired_routes) = (exclusions, routes);
+        self.desired_services = desired.services.clone();
+        effective
+    }
+}
+
+/// Returns the keys whose values differ, and with `affects_all` also the other keys of `new`.
+fn affected_keys<'a, K: Ord, V: PartialEq>(
+    old: &'a OrdMap<K, V>,
+    new: &'a OrdMap<K, V>,
+    affects_all: bool,
+) -> BTreeSet<&'a K> {
+    let all = affects_all.then(|| new.keys()).into_iter().flatten();
+    map_changes(old, new).map(|(key, ..)| key).chain(all).collect()
+}
+
+impl Exclusions {
+    fn is_on_lan(&self, address: &Ipv4Addr) -> bool {
+        self.lans.iter().any(|subnet| subnet.contains(address))
+    }
+
+    fn is_unusable(&self, address: &Ipv4Addr, routes: &Routes) -> bool {
+        routes.get(address).is_some_and(|node| self.unusable.contains(node))
+            && !self.is_on_lan(address)
+    }
+
+    fn apply(&self, desired: &Arc<Service>, routes: &Routes) -> Arc<Service> {
+        let mut service = Service::clone(desired);
+        let mut addresses = desired.endpoints.iter().flat_map(|one| one.addresses.values());
+        if !self.lans.is_empty()
+            && !desired.endpoints.is_empty()
+            && addresses.all(|one| self.is_on_lan(one))
+        {
+            service.ports.clear();
+            service.edge_ports.clear();
+        }
+        for tasks in [&mut service.endpoints, &mut service.unready] {
+            tasks.retain(|task| !task.addresses.values().any(|one| self.is_unusable(one, routes)));
+        }
+        // Running tasks stand in for healthy ones. Health checks that use the service's name or need
+        // a quorum could otherwise never pass.
+        if service.endpoints.is_empty() {
+            let tasks = std::mem::take(&mut service.unready).into_iter();
+            (service.endpoints, service.unready) =
+                tasks.partition(|task| task.exposure != Exposure::None);
+        }
+        service.ports.sort_by_key(|port| {
+            let target = (port.target, port.mode, port.proxy_protocol);
+            (port.protocol, port.published, port.host_ip, target)
+        });
+        service.endpoints.sort_by(|a, b| (a.slot, &a.task).cmp(&(b.slot, &b.task)));
+        if service == **desired { Arc::clone(desired) } else { Arc::new(service) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::testing::random_steps;
+
+    #[test]
+    fn updates_equal_full_recomputation() {
+        let mut state = EffectiveState::default();
+        for (number, step) in random_steps().enumerate() {
+            let update = |state: &mut EffectiveState| {
+                state.update(&step.desired, &step.invalid, &step.host.unreachable)
+            };
+            let effective = update(&mut state);
+            assert_eq!(effective, update(&mut EffectiveState::default()), "step {number}");
+            assert!(
+                effective.services.is_empty()
+                    || update(&mut state).services.ptr_eq(&effective.services)
+            );
+        }
+    }
+}
