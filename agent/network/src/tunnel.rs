@@ -11,6 +11,7 @@ mod device;
 mod keys;
 mod namespace;
 mod netlink;
+mod tuning;
 mod userspace;
 
 use std::collections::BTreeMap;
@@ -170,6 +171,13 @@ impl Tunnel {
             self.verify();
         }
         Ok(())
+    }
+
+    /// Tunes the tunnel and the VXLAN interface `overlay`, which must run inside it.
+    pub(crate) fn tune(&mut self, overlay: &str) {
+        if let Some(device) = &mut self.device {
+            device.tune(overlay);
+        }
     }
 
     /// Returns the time of the last handshake with each peer that has completed one.

@@ -29,7 +29,9 @@ use crate::kernel::ebpf::Value::{Byte, Half, Meta, SocketFamily};
 use crate::kernel::ebpf::{Field, Program};
 use crate::kernel::link;
 use crate::kernel::tc::{self, DROP, Filter, NEXT};
-use crate::model::conntrack_marks::{FILTERED_PRIORITY, MARK_MASK, UNFILTERED_MARK};
+use crate::model::conntrack_marks::{
+    FILTERED_PRIORITY, UNFILTERED_MARK, UNFILTERED_MASK, VERIFIED_MARK,
+};
 
 /// Priority of the routing rule, just ahead of the overlay's rules.
 const RULE_PRIORITY: u32 = 5198;
@@ -91,7 +93,7 @@ pub(crate) async fn set_rule(netlink: &Handle, is_wanted: bool) -> Result<(), Ne
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let rule = netlink.rule().add().fw_mark(UNFILTERED_MARK).priority(RULE_PRIORITY);
         let mut rule = rule.action(RuleAction::Blackhole).table_id(0);
-        rule.message_mut().attributes.push(RuleAttribute::FwMask(MARK_MASK));
+        rule.message_mut().attributes.push(RuleAttribute::FwMask(UNFILTERED_MASK));
         rule.message_mut().header.family = family;
         let done = match is_wanted {
             true => rule.execute().await,
@@ -109,6 +111,11 @@ pub(crate) async fn set_rule(netlink: &Handle, is_wanted: bool) -> Result<(), Ne
 /// Lets a frame that bypasses the host's IP stack pass the guard of the next interface.
 pub(super) fn vouch(p: &mut Program) {
     p.set(Field::Priority, FILTERED_PRIORITY);
+}
+
+/// Exempts a packet from the firewall's reverse path check. It remains subject to the guard.
+pub(super) fn mark_verified(p: &mut Program) {
+    p.when(&[Is(Meta(Field::Mark), UNFILTERED_MARK)], |p| p.set(Field::Mark, VERIFIED_MARK));
 }
 
 /// Marks everything except ARP, which the firewall never sees. Stacked VLAN tags can hide IP.

@@ -14,6 +14,7 @@ use crate::error::NetworkError;
 use crate::kernel::link::{add_address, add_route, index};
 use crate::kernel::{link, sysctl, tc};
 use crate::model::desired::Network;
+use crate::model::lan::DNS_NETWORK;
 use crate::model::name::link_local_address;
 
 /// The host's link-local address on every veth pair.
@@ -77,7 +78,9 @@ pub(crate) async fn add_veth(
         let filtered = antispoof.allow_only(handle, device, interface.address, &ipv6).await;
         filtered.map_err(NetworkError::Filter)?;
     }
-    sysctl::Settings::of_veth(&interface.outer).apply()
+    // A DNS veth is not a switch port, so the repair of sysctls cannot tell that it has filters.
+    let has_verified_source = !interface.is_router && interface.network.id != DNS_NETWORK;
+    sysctl::Settings::of_veth(&interface.outer, has_verified_source).apply()
 }
 
 /// Brings the host end up and adds the host routes. All filters must be in place, because a running

@@ -72,6 +72,9 @@ impl Engine {
             tracing::warn!(%error, "the WireGuard tunnel has failed; restoring it");
             applied.next_retry = Some(Instant::now());
         }
+        if self.shared.is_encrypted.load(Ordering::Relaxed) {
+            applied.tunnel.tune(&self.shared.names.overlay());
+        }
         self.report_encryption(&applied);
     }
 }

@@ -30,7 +30,7 @@ impl Engine {
         self.check_tunnel().await;
         self.retry_ports(|next| next <= Instant::now()).await;
         let mut applied = self.shared.applied.lock().await;
-        self.repair_sysctls(&mut applied);
+        self.repair_sysctls(&mut applied).await;
         let begin = Instant::now();
         if applied.next_check.is_none_or(|next| next <= begin) {
             self.repair_routes(&mut applied).await;

@@ -1,7 +1,7 @@
 //! Connects container interfaces to the switch, and follows the floating addresses of routers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use rtnetlink::Handle;
@@ -12,6 +12,7 @@ use crate::endpoint::veth::{self, Interface};
 use crate::error::NetworkError;
 use crate::kernel::link;
 use crate::kernel::namespace::{self, AddressEvents};
+use crate::kernel::sysctl::Settings;
 use crate::model::switch_port::{self, Port, Ports, VipIndex};
 
 /// Bounds on the pause between two updates. An address change ends the pause early.
@@ -49,6 +50,7 @@ impl Engine {
             network: interface.network.clone(),
             address: interface.address,
             mac: interface.mac,
+            is_displaced: false,
             is_router: interface.is_router,
             claimed: BTreeSet::new(),
             floating: BTreeSet::new(),
@@ -57,9 +59,31 @@ impl Engine {
         let mut saved = self.shared.switch_state.lock().await;
         let mut state = saved.get().clone();
         let anchor = self.follow_anchor(&mut state).await?;
+        self.displace_ports(&mut state, port.address).await?;
         state.ports.insert(interface.outer.clone(), port.clone());
         saved.set(state);
         self.shared.switch.connect(anchor, &port).await
+    }
+
+    /// Subjects the previous owners of an address to the reverse path check, which they will fail.
+    async fn displace_ports(
+        &self,
+        state: &mut SwitchState,
+        address: Ipv4Addr,
+    ) -> Result<(), NetworkError> {
+        for (name, port) in state.ports.iter_mut().filter(|(_, port)| port.address == address) {
+            port.is_displaced = true;
+            // The interface disappears as soon as its container exits.
+            let exists = || link::index(name).is_ok_and(|device| device == port.device);
+            if exists() {
+                let connected = self.shared.switch.connect(state.anchor, port).await;
+                let result = connected.and_then(|()| Settings::of_veth(name, false).apply());
+                if result.is_err() && exists() {
+                    return result;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Disconnects a veth pair from the switch, if it is connected.

@@ -12,6 +12,7 @@ use crate::error::NetworkError;
 use crate::kernel::route_events::RouteEvents;
 use crate::kernel::sysctl::{self, Settings};
 use crate::model::firewall::Family;
+use crate::model::switch_port::{Port, Ports};
 
 /// Ratio of the pause after a check to its duration, which grows with the number of containers.
 const PAUSE_FACTOR: u32 = 100;
@@ -38,7 +39,7 @@ impl SysctlSchedule {
 
 impl Engine {
     /// Repairs the sysctls if a check is due.
-    pub(super) fn repair_sysctls(&self, applied: &mut Applied) {
+    pub(super) async fn repair_sysctls(&self, applied: &mut Applied) {
         let (schedule, begin) = (&mut applied.sysctls, Instant::now());
         let is_due =
             schedule.earliest <= begin && (schedule.events.take() || schedule.latest <= begin);
@@ -46,7 +47,8 @@ impl Engine {
             return;
         }
         raise_neighbor_limits();
-        let finding = self.repair_interfaces().err().map(|error| {
+        let ports = self.shared.switch_state.lock().await.get().ports.clone();
+        let finding = self.repair_interfaces(&ports).err().map(|error| {
             let problem = format!("cannot restore a sysctl that containers need: {error}");
             HostCheck::Network.error(problem, "make /proc/sys/net writable for the agent")
         });
@@ -56,15 +58,16 @@ impl Engine {
         schedule.latest = begin + POLL_INTERVAL.max(pause * POLL_FACTOR);
     }
 
-    fn repair_interfaces(&self) -> Result<(), NetworkError> {
+    fn repair_interfaces(&self, ports: &Ports) -> Result<(), NetworkError> {
         let Shared { names, config, .. } = &*self.shared;
         let mut repaired = Vec::new();
         for device in sysctl::devices(Family::V4) {
             if device == names.overlay() {
                 repaired.extend(Settings::of_overlay(&device).repair()?);
             } else if names.is_veth(&device) {
+                let has_verified_source = ports.get(&device).is_some_and(Port::has_verified_source);
                 // Not logged, because udev causes this for every container on most hosts.
-                Settings::of_veth(&device).repair()?;
+                Settings::of_veth(&device, has_verified_source).repair()?;
             }
         }
         repaired.extend(sysctl::reverted_accept_ra(&config.state_dir).repair()?);

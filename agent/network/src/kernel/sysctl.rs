@@ -222,11 +222,14 @@ impl Settings {
     }
 
     /// Returns the settings of the host end of a veth pair: proxy ARP without delay, and strict
-    /// reverse path filtering.
-    pub(crate) fn of_veth(name: &str) -> Self {
+    /// reverse path filtering unless the interface's own filters verify the source address.
+    pub(crate) fn of_veth(name: &str, has_verified_source: bool) -> Self {
+        // On a host with routing rules, the kernel skips the lookup only with `accept_local`.
+        let (rp_filter, accept_local) = if has_verified_source { ("0", "1") } else { ("1", "0") };
         let specific = [
             ("ipv4/conf", "proxy_arp", "1"),
-            ("ipv4/conf", "rp_filter", "1"),
+            ("ipv4/conf", "rp_filter", rp_filter),
+            ("ipv4/conf", "accept_local", accept_local),
             ("ipv4/neigh", "proxy_delay", "0"),
         ];
         Self::of_device(name, &specific)

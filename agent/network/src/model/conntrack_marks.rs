@@ -10,9 +10,12 @@ pub(crate) const MARK_MASK: u32 = 0xfff0_0000;
 /// preserves the socket owner, so only this mark distinguishes them from VXLAN packets that a
 /// process has forged. No routing rule matches it.
 pub(crate) const ENCAPSULATED_MARK: u32 = 0x5a20_0000;
-/// Mark on packets from containers and from the overlay until the firewall has seen them. Like
-/// [`MARK`], it is compared under [`MARK_MASK`].
+/// Mark on packets from containers and from the overlay until the firewall has seen them.
 pub(crate) const UNFILTERED_MARK: u32 = 0x5a30_0000;
+/// Replaces [`UNFILTERED_MARK`] once the filters of a veth have verified the source address.
+pub(crate) const VERIFIED_MARK: u32 = 0x5a70_0000;
+/// Mask under which [`VERIFIED_MARK`] equals [`UNFILTERED_MARK`].
+pub(crate) const UNFILTERED_MASK: u32 = MARK_MASK & !(UNFILTERED_MARK ^ VERIFIED_MARK);
 /// Packet priority with which the firewall and the switch vouch for a packet. Unlike the mark, the
 /// priority is rarely overwritten by the host's own rules.
 pub(crate) const FILTERED_PRIORITY: u32 = 0x5a10_0010;

@@ -23,6 +23,9 @@ pub(crate) struct Port {
     pub(crate) network: Network,
     pub(crate) address: Ipv4Addr,
     pub(crate) mac: [u8; 6],
+    /// Whether the address has been given to a newer port while this container is still running.
+    #[serde(default)]
+    pub(crate) is_displaced: bool,
     /// See [`InterfaceSettings::is_router`](crate::InterfaceSettings::is_router). The sets below are
     /// empty for other ports.
     pub(crate) is_router: bool,
@@ -32,6 +35,13 @@ pub(crate) struct Port {
     pub(crate) floating: BTreeSet<IpAddr>,
     /// Service VIPs that select this port when they are used as a next hop.
     pub(crate) vips: BTreeSet<IpAddr>,
+}
+
+impl Port {
+    /// Returns whether the port's anti-spoofing filters make a reverse path check redundant.
+    pub(crate) fn has_verified_source(&self) -> bool {
+        !self.is_router && !self.is_displaced
+    }
 }
 
 /// Returns the updated ports of routers, given the addresses that are `configured` in each.

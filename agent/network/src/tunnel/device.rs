@@ -14,7 +14,7 @@ use shoal_proto::net::WIREGUARD_PORT;
 use super::config::{self, Change, Peers, State};
 use super::keys::PrivateKey;
 use super::namespace::Namespace;
-use super::{netlink, userspace};
+use super::{netlink, tuning, userspace};
 use crate::error::NetworkError;
 use crate::kernel::{link, rtnl};
 use crate::model::desired::Protocol;
@@ -38,6 +38,8 @@ pub(super) struct Device {
     peers: Peers,
     /// Start time and retry count of the first handshakes that this node is responsible for.
     connecting: BTreeMap<PublicKey, (Instant, u8)>,
+    /// Index of the VXLAN interface for which [`Self::tune`] has finished.
+    tuned_overlay: Option<u32>,
 }
 
 impl Device {
@@ -55,6 +57,7 @@ impl Device {
             private_key: None,
             peers: Peers::new(),
             connecting: BTreeMap::new(),
+            tuned_overlay: None,
         };
         if let Ok(state) = index(namespace).await.and_then(|_| device.state()) {
             device.private_key = state.private_key;
@@ -90,6 +93,8 @@ impl Device {
             self.set(&Change::Reset(key))?;
             self.private_key = Some(key);
             self.peers.clear();
+            // A reset reopens the sockets.
+            self.tuned_overlay = None;
         }
         for change in config::peer_changes(&self.peers, &peers) {
             self.set(&change)?;
@@ -123,6 +128,21 @@ impl Device {
             }
         }
         Ok(())
+    }
+
+    /// Applies the [`tuning`] of wireguard-go once. A failure only costs throughput.
+    pub(super) fn tune(&mut self, overlay: &str) {
+        let index = self.kernel.is_none().then(|| link::index(overlay).ok()).flatten();
+        if index.is_none() || index == self.tuned_overlay {
+            return;
+        }
+        let tune = || tuning::merge_segments(overlay).and(tuning::enlarge_buffers(&self.name));
+        match rtnl::call(tune) {
+            Ok(false) => return,
+            Ok(true) => {}
+            Err(error) => tracing::info!(%error, "cannot tune wireguard-go for throughput"),
+        }
+        self.tuned_overlay = index;
     }
 
     pub(super) fn handshakes(&self) -> Result<BTreeMap<Ipv4Addr, SystemTime>, NetworkError> {

@@ -16,6 +16,7 @@ mod load_balancing;
 mod other_programs;
 mod port_shadowing;
 mod published_ports;
+mod reverse_path;
 mod spoofed_frames;
 mod switching;
 mod untracked_packets;
@@ -46,6 +47,8 @@ const TESTS: &[(&str, fn())] = named![
     spoofed_frames::drops_forged_checksum_offload,
     attach::attach_waits_for_network_rules,
     spoofed_frames::drops_forged_checksum_offload_in_forwarded_ipv6,
+    reverse_path::only_routers_are_checked_on_every_packet,
+    reverse_path::previous_owner_cannot_use_its_address,
     spoofed_frames::filter_is_installed_before_link_is_up,
     host_protection::node_local_addresses_are_masqueraded_to_peers,
     port_shadowing::container_cannot_lower_path_mtu_to_node,

@@ -43,8 +43,8 @@ pub(crate) fn changed_sysctls_are_repaired() {
         let before = state();
         sh("cd /proc/sys/net; veth=$(ls ipv4/conf | grep -x 'sh.\\{12\\}')
             echo 1 >ipv6/conf/up0/accept_ra; echo 80 >ipv4/neigh/$veth/proxy_delay
-            echo 0 | tee ipv4/conf/$veth/proxy_arp ipv4/conf/$veth/rp_filter
-            echo 1 | tee ipv4/conf/shoalvx*/rp_filter
+            echo 0 | tee ipv4/conf/$veth/proxy_arp ipv4/conf/$veth/accept_local
+            echo 1 | tee ipv4/conf/shoalvx*/rp_filter ipv4/conf/$veth/rp_filter
             for one in $veth 'shoalvx*'; do
                 echo 1 | tee ipv4/conf/$one/send_redirects ipv6/conf/$one/accept_ra \
                     ipv6/conf/$one/accept_redirects ipv6/conf/$one/disable_ipv6

@@ -38,6 +38,10 @@ pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
         p.redirect(Arg::Number(anchor));
     };
     Program::build(|p| {
+        // This filter sees only the frames that the anti-spoofing filters have passed.
+        if port.has_verified_source() {
+            guard::mark_verified(p);
+        }
         p.when(&[Is(Meta(Field::PacketType), PACKET_HOST)], |p| p.exit(PASS));
         for gateway in port.network.gateways() {
             match gateway {

@@ -19,8 +19,8 @@ use chains::{
     ANTISPOOF, BLOCK_CONTAINER_VXLAN, BLOCK_HOST_VXLAN, BLOCK_RELAYED_VXLAN, CHAINS,
     DROP_FORGED_ICMP, DROP_OVERLAY_TRANSIT, DROP_VXLAN, FROM_HOSTS, FROM_LOCAL_PROCESS, FROM_NODES,
     IDLE_PORTS, NEIGHBOURS, NO_IPV6, NOT_LINK_LOCAL, OVERLAY, OVERLAY_V4, PEER_ZONES,
-    REJECT_OVERLAY_TO_HOST, RESTRICT_HOST_FORWARDING, UNSPECIFIED, UNTRACK_AUTH_HEADER,
-    UNTRACK_VXLAN_IN, UNTRACK_VXLAN_OUT, VXLAN_FROM_PEERS,
+    REJECT_OVERLAY_TO_HOST, RESTRICT_HOST_FORWARDING, TUNNEL_OUTPUT, UNSPECIFIED,
+    UNTRACK_AUTH_HEADER, UNTRACK_VXLAN_IN, VXLAN_FROM_PEERS,
 };
 use load_balance::Balance;
 
@@ -332,7 +332,7 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
             }
             between_nodes = if others.accept_vxlan { VXLAN_FROM_PEERS } else { DROP_VXLAN };
             (relayed_vxlan, from_hosts) = (BLOCK_RELAYED_VXLAN, FROM_HOSTS);
-            (vxlan_in, vxlan_out) = (UNTRACK_VXLAN_IN, UNTRACK_VXLAN_OUT);
+            (vxlan_in, vxlan_out) = (UNTRACK_VXLAN_IN, TUNNEL_OUTPUT);
         }
         peer_zones = PEER_ZONES;
         from_nodes = FROM_NODES;
@@ -365,11 +365,13 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         )
         .replace("    PEER_ZONES\n", peer_zones)
         .replace("    UNTRACK_VXLAN_IN\n", vxlan_in)
-        .replace("    UNTRACK_VXLAN_OUT\n", vxlan_out)
+        .replace("    TUNNEL_OUTPUT\n", vxlan_out)
         .replace("    UNTRACK_AUTH_HEADER\n", authenticated)
         .replace("    NEIGHBOURS\n", neighbours)
         .replace("    BETWEEN_NODES\n", between_nodes)
         .replace("    REJECT_DNS\n", &reject_dns_rules(view))
+        .replace("    CLEAR_MARKS\n", view.peers.as_ref().map_or("", |_| chains::CLEAR_MARKS))
+        .replace("    PROTECT_NODE\n", with_node_ip(chains::PROTECT_NODE))
         .replace("    TO_THIS_NODE\n", with_node_ip(chains::TO_THIS_NODE))
         .replace("    CHECK_NODE_SOURCE\n", with_node_ip(chains::CHECK_NODE_SOURCE))
         .replace("    SNAT_HOST_PROCESSES\n", with_node_ip(chains::SNAT_HOST_PROCESSES))
@@ -377,6 +379,8 @@ fn table(names: &InstanceNames, view: &FirewallModel) -> Table {
         .replace("NODE_SUBNET", &shoal_proto::net::NODE_SUBNET.to_string())
         .replace("FILTERED_CLASS", &conntrack_marks::filtered_class())
         .replace("UNFILTERED_MARK", &format!("{:#x}", conntrack_marks::UNFILTERED_MARK))
+        .replace("UNFILTERED_MASK", &format!("{:#x}", conntrack_marks::UNFILTERED_MASK))
+        .replace("VERIFIED_MARK", &format!("{:#x}", conntrack_marks::VERIFIED_MARK))
         .replace("HOST_BITS", &format!("{:#x}", !conntrack_marks::MARK_MASK))
         .replace("NO_ADDRESS", no_address)
         .replace("SYN_ACK_LABEL", &SYN_ACK_LABEL.to_string())

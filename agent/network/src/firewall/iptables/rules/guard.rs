@@ -7,14 +7,14 @@ use shoal_proto::net::NODE_SUBNET;
 
 use super::RuleBuilder;
 use crate::firewall::iptables::chains::Table;
-use crate::model::conntrack_marks::{MARK_MASK, UNFILTERED_MARK, filtered_class};
+use crate::model::conntrack_marks::{MARK_MASK, UNFILTERED_MARK, UNFILTERED_MASK, filtered_class};
 use crate::model::firewall::Subnet;
 
 impl RuleBuilder<'_> {
     /// Clears the guard's mark and vouches for forwarded packets. Repeats enough of the `filter`
     /// table's isolation to keep containers closed when only that table is flushed.
     pub(super) fn vouch(&mut self) {
-        let unfiltered = format!("-m mark --mark {UNFILTERED_MARK:#x}/{MARK_MASK:#x}");
+        let unfiltered = format!("-m mark --mark {UNFILTERED_MARK:#x}/{UNFILTERED_MASK:#x}");
         let clear = format!("{unfiltered} -j MARK --set-xmark 0x0/{MARK_MASK:#x}");
         self.add(Table::Mangle, "PREROUTING", clear);
         let (overlay, isolate) = (self.names.overlay(), self.chains.named("ISOLATE"));

@@ -1,4 +1,8 @@
 //! Templates for the static nftables chains. Uppercase words are placeholders.
+//!
+//! Every packet traverses the base chains of type `filter` and `route`, so there are few of them,
+//! and frequent traffic leaves them early. Chains of type `nat` see only the first packet of a
+//! flow (decision 0109).
 
 /// Drops all IPv6 from containers and the overlay when no network uses IPv6, including link-local
 /// traffic to the host. External clients can still reach published ports over IPv6.
@@ -40,6 +44,7 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 /// Overlay traffic is not load balanced again: a service's former address may still be a task's.
 ///
 /// The forward chain vouches for the packets that it does not drop ([`crate::endpoint::guard`]).
+/// The same rules accept TCP segments after the handshake, which no later rule would drop.
 ///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
@@ -71,6 +76,7 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 pub(super) const CHAINS: &str = r#"
   chain prerouting {
     type nat hook prerouting priority dstnat; policy accept;
+    iifname "VETHS" jump rpf_check
     meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
     DOCKER_RESOLVER
     iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
@@ -93,9 +99,10 @@ pub(super) const CHAINS: &str = r#"
     meta l4proto { tcp, udp, sctp } ct status dnat snat to :EPHEMERAL
     meta l4proto { tcp, udp, sctp } th sport EPHEMERAL snat to :EPHEMERAL
   }
-  chain remapped_ports {
+  chain after_nat {
     type filter hook postrouting priority srcnat + 1; policy accept;
     ct status & (snat | confirmed) == snat FROM_LOCAL_PROCESS meta l4proto . th sport @dnat_ports drop
+    CLEAR_MARKS
   }
   chain egress_snat {
     FROM_LOCAL_PROCESS return
@@ -106,6 +113,7 @@ pub(super) const CHAINS: &str = r#"
   chain input {
     type filter hook input priority filter - 1; policy accept;
     BETWEEN_NODES
+    ct state established iifname != "VETHS" FAMILY daddr != @gateways goto idle_ports
     TO_THIS_NODE
     REJECT_OVERLAY_TO_HOST
     DROP_FORGED_ICMP
@@ -141,8 +149,8 @@ pub(super) const CHAINS: &str = r#"
   }
   chain forward {
     type filter hook forward priority filter; policy accept;
-    oifname "VETHS" meta priority set "FILTERED_CLASS"
-    oifname "OVERLAY_DEVICE" meta priority set "FILTERED_CLASS"
+    oifname "VETHS" meta priority set "FILTERED_CLASS" ct state established ct status assured tcp flags & syn == 0 accept
+    oifname "OVERLAY_DEVICE" meta priority set "FILTERED_CLASS" ct state established ct status assured tcp flags & syn == 0 accept
     BLOCK_CONTAINER_VXLAN
     BLOCK_RELAYED_VXLAN
     tcp flags & (syn | ack) == syn ct direction reply ct status dnat FAMILY saddr @subnets drop
@@ -177,13 +185,11 @@ pub(super) const CHAINS: &str = r#"
 /// Connections that fail the reverse path check (external clients, and containers known only to the
 /// peer) are marked with the forwarding node, and their replies return through it. Connections from
 /// unknown peers and replies arriving from the overlay are dropped, because they could be reflected
-/// to any host. The mark is cleared before encapsulation, or the outer packet would follow it too.
-/// Every packet traverses these chains, so the most selective matches come first.
-///
-/// A marked reply whose return route is missing is dropped, because it would leave unencrypted.
+/// to any host. The host's NAT rules do not see the marks of packets that enter the overlay.
 pub(super) const OVERLAY: &str = r#"
   chain mark_connections {
     type filter hook prerouting priority mangle; policy accept;
+    PROTECT_NODE
     ct state new iifname "OVERLAY_DEVICE" fib saddr . iif oif missing jump mark_peer
     ct mark and MASK == MARKED ct direction reply goto restore_mark
   }
@@ -195,13 +201,18 @@ pub(super) const OVERLAY: &str = r#"
     ct mark set ether saddr map @peer_marks return
     drop
   }
-  chain clear_marks {
-    type filter hook postrouting priority mangle; policy accept;
-    meta mark and MASK == MARKED oifname != "shoalvx-*" drop
+  chain hide_marks {
+    type nat hook postrouting priority mangle; policy accept;
+    oifname "OVERLAY_DEVICE" meta mark set 0
+  }
+"#;
+
+/// Clears the mark before encapsulation, or the outer packet would follow it too. A marked reply
+/// whose return route is missing is dropped, because it would leave unencrypted.
+pub(super) const CLEAR_MARKS: &str = r#"    meta mark and MASK == MARKED oifname != "shoalvx-*" drop
     oifname != "OVERLAY_DEVICE" accept
     meta mark set 0
     FROM_LOCAL_PROCESS meta mark set ENCAPSULATED_MARK
-  }
 "#;
 
 /// Assigns a conntrack zone per peer, because a client may connect through two nodes from the same
@@ -222,9 +233,6 @@ pub(super) const FROM_LOCAL_PROCESS: &str = "meta skuid != 4294967295";
 /// mixed up with another container's. Replies to reachability probes return through the overlay.
 ///
 /// ICMP errors also return through the overlay, because they quote user data.
-///
-/// WireGuard packets must not enter the overlay. They would loop and multiply if a peer moved its
-/// endpoint to a container's address.
 pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
     type nat hook postrouting priority srcnat; policy accept;
     oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @peer_containers snat FAMILY to OWN_ADDRESS
@@ -235,10 +243,6 @@ pub(super) const OVERLAY_V4: &str = r#"  chain overlay_snat {
   chain snat_to_node {
     meta l4proto { tcp, udp, sctp } snat FAMILY to OWN_ADDRESS:EPHEMERAL
     snat FAMILY to OWN_ADDRESS
-  }
-  chain drop_tunnel_loops {
-    type filter hook output priority filter - 1; policy accept;
-    udp sport WIREGUARD_PORT oifname "OVERLAY_DEVICE" drop
   }
   chain mark_icmp_replies {
     type route hook output priority mangle; policy accept;
@@ -273,12 +277,16 @@ pub(super) const BLOCK_HOST_VXLAN: &str = r#"
   chain vxlan_output {
     type filter hook output priority raw; policy accept;
     udp dport OVERLAY_PORT oifname != "lo" FROM_LOCAL_PROCESS meta mark != ENCAPSULATED_MARK drop
-    UNTRACK_VXLAN_OUT
+    TUNNEL_OUTPUT
   }
 "#;
 /// Disables tracking of outgoing VXLAN packets. The inner packets are tracked instead.
-pub(super) const UNTRACK_VXLAN_OUT: &str =
-    "    udp dport OVERLAY_PORT FAMILY daddr @peers notrack\n";
+///
+/// WireGuard packets must not enter the overlay. They would loop and multiply if a peer moved its
+/// endpoint to a container's address.
+pub(super) const TUNNEL_OUTPUT: &str = r#"    udp sport WIREGUARD_PORT oifname "OVERLAY_DEVICE" drop
+    udp dport OVERLAY_PORT FAMILY daddr @peers notrack
+"#;
 
 /// Lets a container send ICMP errors only about its own connections. Conntrack treats such errors
 /// as related, so forged ones could leak data from internal networks, or reset or slow down other
@@ -320,14 +328,13 @@ pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \
 /// Lets only nodes open connections to this node's overlay address. Runs before DNAT, because
 /// published ports cover every local address.
 pub(super) const NODE_ADDRESS: &str = r#"  chain protect_node {
-    type filter hook prerouting priority mangle; policy accept;
-    ip daddr != NODE_IP accept
-    iifname "OVERLAY_DEVICE" ip saddr NODE_SUBNET accept
-    iifname "OVERLAY_DEVICE" ct state established,related accept
-    iifname "VETHS" ct state established,related accept
+    iifname "OVERLAY_DEVICE" ip saddr NODE_SUBNET return
+    iifname "OVERLAY_DEVICE" ct state established,related return
+    iifname "VETHS" ct state established,related return
     iifname != "lo" drop
   }
 "#;
+pub(super) const PROTECT_NODE: &str = "    ip daddr NODE_IP jump protect_node\n";
 /// Exempts connections between overlay addresses from [`REJECT_OVERLAY_TO_HOST`].
 pub(super) const TO_THIS_NODE: &str = "    ip daddr NODE_IP goto idle_ports\n";
 /// Keeps hosts on the LAN from spoofing an overlay address.
@@ -346,16 +353,20 @@ pub(super) const NEIGHBOURS: &str = "    \
 
 /// Anti-spoofing rules that run before conntrack. Containers may send only from their own
 /// addresses, and hosts on the LAN may not use them. rp_filter is not enough: IPv6 has none, and
-/// the host may force loose mode. The first rule clears the mark of [`crate::endpoint::guard`].
+/// the host may force loose mode. The chain also clears the marks of [`crate::endpoint::guard`].
+///
+/// If a veth's filters have verified the source, only the first packet of a flow is checked, in the
+/// NAT chain. That stops a container whose address is now routed elsewhere.
 pub(super) const ANTISPOOF: &str = r#"
   chain antispoof {
     type filter hook prerouting priority raw; policy accept;
-    meta mark and MASK == UNFILTERED_MARK meta mark set meta mark and HOST_BITS
     UNTRACK_AUTH_HEADER
+    meta mark VERIFIED_MARK iifname "VETHS" meta mark set 0 accept
+    meta mark and UNFILTERED_MASK == UNFILTERED_MARK meta mark set meta mark and HOST_BITS
     iifname "VETHS" goto rpf_check
     UNTRACK_VXLAN_IN
     PEER_ZONES
-    FAMILY saddr @subnets iifname != "OVERLAY_DEVICE" goto rpf_check
+    iifname != "OVERLAY_DEVICE" FAMILY saddr @subnets goto rpf_check
     CHECK_NODE_SOURCE
   }
   chain rpf_check {
