@@ -221,7 +221,7 @@ impl Engine {
         let shared = Shared {
             driver: firewall.kind(),
             has_ipv6_firewall: firewall.has_ipv6(),
-            coexist: Mutex::new(Coexist::new(&names, firewall.kind())),
+            coexist: Mutex::new(Coexist::new(&names, &firewall)),
             traffic: TrafficSources::open(&config.state_dir).into(),
             names,
             netlink,

@@ -25,7 +25,7 @@ use crate::model::traffic::{Listener, Purpose, Traffic};
 /// A firewall backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FirewallKind {
-    /// nftables, through the `nft` binary.
+    /// nftables, through the `nft` binary and netlink.
     #[default]
     Nftables,
     /// iptables, through the `iptables` and `ip6tables` binaries.
@@ -188,6 +188,14 @@ impl Firewall {
         match self {
             Self::Nft(_) => FirewallKind::Nftables,
             Self::Iptables(_) => FirewallKind::Iptables,
+        }
+    }
+
+    /// Returns a connection to nftables that knows the backend's own transactions.
+    pub(crate) fn connection(&self) -> nft::Connection {
+        match self {
+            Self::Nft(nft) => nft.connection(),
+            Self::Iptables(_) => nft::Connection::default(),
         }
     }
 

@@ -659,3 +659,36 @@ fn slow_firewall_does_not_mark_node_down() {
     agent.must(&["service", "create", "-q", "--init", "-p", "8080:80", "busybox", "sleep", "1000"]);
     assert!(waits.exists() && !agent.log().contains("nodes are down"), "{}", agent.log());
 }
+
+#[test]
+fn tasks_start_and_stop_without_running_nft() {
+    let _turn = serial_guard();
+    if shoal_tests::firewall().is_some() {
+        return shoal_prereq::skip("the firewall backend is fixed");
+    }
+    if skip() {
+        return;
+    }
+    let mut agent = Agent::prepare();
+    let [programs, calls] = ["bin", "calls"].map(|name| agent.dir().join(name));
+    fs::create_dir(&programs).unwrap();
+    let path = std::env::var("PATH").unwrap();
+    let script =
+        format!("#!/bin/sh\necho \"$*\" >>{}\nPATH='{path}' exec nft \"$@\"\n", calls.display());
+    fs::write(programs.join("nft"), script).unwrap();
+    fs::set_permissions(programs.join("nft"), Permissions::from_mode(0o755)).unwrap();
+    agent.set_environment(&[("PATH", &format!("{}:{path}", programs.display()))]);
+    agent.restart();
+    agent.import_busybox();
+    let run = |command: &str| agent.must(&Vec::from_iter(command.split(' ')));
+    run("run -d --init busybox sleep 1000");
+    let calls = || fs::read_to_string(&calls).unwrap();
+    until("the host's firewalls are listed after the load", calls, |all| all.ends_with("chains\n"));
+    let before = calls();
+    run("network create back");
+    run("service create -q --init --name web --network back -p 8080:80 busybox sleep 1000");
+    run("service scale web=3");
+    run("run --rm -p 40000-40005:80-85 busybox true");
+    run("service rm web");
+    assert_eq!(calls(), before);
+}

@@ -52,11 +52,13 @@ impl Resources {
         let cgroups = agent.cgroups().into_iter().flat_map(fs::read_dir).flatten().flatten();
         let cgroups = cgroups.map(|entry| entry.path()).filter(|path| path.is_dir());
         let name = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok();
+        // The agent keeps a bounded number of unused load balancing pools.
+        let without_pools = r"sed -E '/(chain pool_|map pools)/,/^\t}/d; /^$/d'";
         let objects = BTreeMap::from([
             ("mounts", lines(&format!("grep -F {dir} /proc/{pid}/mounts"))),
             ("interfaces", lines("ip -o link")),
             ("routes", lines("ip -4 route show table all; ip rule")),
-            ("rule lines", lines("nft --stateless list ruleset | tr , '\\n'")),
+            ("rule lines", lines(&format!("nft -s list ruleset | {without_pools} | tr , '\\n'"))),
             ("cgroups", cgroups.map(|path| path.display().to_string()).collect()),
             ("processes", processes(&[dir]).into_iter().filter_map(name).collect()),
         ]);

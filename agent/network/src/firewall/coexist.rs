@@ -28,9 +28,8 @@ use shoal_findings::{Finding, HostCheck};
 use tokio::time::Instant;
 
 use crate::error::NetworkError;
-use crate::firewall::{FirewallKind, nft};
+use crate::firewall::{Firewall, FirewallKind, nft};
 use crate::kernel::link;
-use crate::kernel::netlink::NetfilterConnection;
 use crate::model::name::InstanceNames;
 use crate::model::traffic::Traffic;
 
@@ -51,8 +50,10 @@ pub(crate) struct Coexist {
     names: InstanceNames,
     /// Empty with the iptables backend, which manages the host's chains itself.
     additions: Vec<AcceptChain>,
-    connection: NetfilterConnection,
-    /// The nftables ruleset generation and the traffic at the last check that left nothing to do.
+    connection: nft::Connection,
+    /// The other firewalls' rules, and the foreign generation before they were listed.
+    survey: Option<(u32, Survey)>,
+    /// The foreign generation and the traffic at the last check that left nothing to do.
     verified: Option<(u32, Traffic)>,
     /// firewalld's rules and the traffic when its zones last needed no change.
     registered: Option<(Ruleset, Traffic)>,
@@ -63,14 +64,15 @@ pub(crate) struct Coexist {
 }
 
 impl Coexist {
-    pub(crate) fn new(names: &InstanceNames, backend: FirewallKind) -> Self {
+    pub(crate) fn new(names: &InstanceNames, backend: &Firewall) -> Self {
         Self {
             names: names.clone(),
-            additions: match backend {
+            additions: match backend.kind() {
                 FirewallKind::Nftables => host_iptables::accept_chains(names),
                 FirewallKind::Iptables => Vec::new(),
             },
-            connection: NetfilterConnection::default(),
+            connection: backend.connection(),
+            survey: None,
             verified: None,
             registered: None,
             zones: Zones::default(),
@@ -79,17 +81,17 @@ impl Coexist {
         }
     }
 
-    /// Calls [`Self::reconcile`] if rules or traffic have changed. Otherwise, this costs one system
+    /// Reconciles if other programs' rules or the traffic have changed. Otherwise, this costs one system
     /// call and two small file reads.
     pub(crate) async fn check(&mut self, traffic: &Traffic) {
-        let now = self.connection.with_socket(nft::generation).ok();
+        let now = self.connection.foreign_generation();
         let is_verified = self.verified.as_ref().is_some_and(|(generation, known)| {
             let is_idle = *traffic == Traffic::default();
             known == traffic
                 && (is_idle || (Some(*generation) == now && !survey::has_legacy_rules()))
         });
         if !is_verified && self.next_check <= Instant::now() {
-            self.reconcile(traffic).await;
+            self.reconcile_cached(traffic).await;
         }
     }
 
@@ -98,9 +100,20 @@ impl Coexist {
     /// Findings are reported once two calls in a row agree, because a firewall that is loading its
     /// rules blocks everything. Returns whether they agreed.
     pub(crate) async fn reconcile(&mut self, traffic: &Traffic) -> bool {
+        self.survey = None;
+        self.reconcile_cached(traffic).await
+    }
+
+    /// Like [`Self::reconcile`], but lists nftables rules only if another program has changed any.
+    async fn reconcile_cached(&mut self, traffic: &Traffic) -> bool {
         let begin = Instant::now();
-        let generation = self.connection.with_socket(nft::generation).ok();
-        let mut survey = Survey::take().await;
+        let generation = self.connection.foreign_generation();
+        let mut survey = match self.survey.take() {
+            Some((listed, survey)) if Some(listed) == generation => {
+                survey.with_legacy_rules().await
+            }
+            _ => Survey::take().await,
+        };
         let pause = (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE);
         let results = [
             (self.sync_iptables(&survey, traffic).await, "iptables", "iptables-save"),
@@ -120,6 +133,7 @@ impl Coexist {
             shoal_findings::set("host-firewall", findings.clone());
         }
         self.findings = findings;
+        self.survey = generation.filter(|_| !has_failed).map(|one| (one, survey));
         self.verified =
             generation.filter(|_| is_stable && !has_failed).map(|one| (one, traffic.clone()));
         self.next_check =
@@ -152,8 +166,7 @@ impl Coexist {
         survey: &Survey,
         traffic: &Traffic,
     ) -> Result<bool, NetworkError> {
-        // Each call of `firewall-cmd` takes a few hundred milliseconds, and every container start
-        // changes the generation.
+        // Each call of `firewall-cmd` takes a few hundred milliseconds.
         let state = survey.firewalld().map(|rules| (rules.clone(), traffic.clone()));
         if state.is_none() || state == self.registered {
             return Ok(false);

@@ -1,18 +1,22 @@
 //! The nftables backend. Each call is one atomic transaction. Tables are loaded with the `nft`
-//! binary, and individual set elements are updated directly over netlink.
+//! binary. Changes of tasks, services, networks and peers are applied directly over netlink.
 
+mod change;
+mod connection;
 mod drift;
 mod driver;
-mod generation;
+mod element;
+mod fingerprint;
+mod message;
+mod rule;
 pub(crate) mod ruleset;
-mod set_elements;
 
 use crate::error::NetworkError;
 use crate::kernel::subprocess::{self, Outcome};
 use crate::model::firewall::Family;
 
+pub(crate) use connection::Connection;
 pub(crate) use driver::Nft;
-pub(crate) use generation::generation;
 
 /// The oldest `nft` that is known to parse the ruleset. Version 0.9.8 lacks NAT maps with ports.
 const MIN_VERSION: [u32; 3] = [1, 0, 2];
@@ -40,11 +44,6 @@ async fn check() -> Result<(), NetworkError> {
 /// Applies an nft script.
 async fn apply(script: &str) -> Result<(), NetworkError> {
     run(&["-f", "-"], script).await.map(drop)
-}
-
-/// Lists a table without counters. Returns `None` if it does not exist.
-async fn list(family: Family, table: &str) -> Option<String> {
-    run(&["-s", "list", "table", &family.expand("FAMILY"), table], "").await.ok()
 }
 
 /// Lists the chains of all tables, without their rules.

@@ -55,9 +55,6 @@ impl Survey {
                     && chain.table == "filter"
                     && is_iptables(chain)
             };
-            if has_legacy_table(family, "filter") {
-                survey.iptables.extend(Variant { family, is_legacy: true }.filter_table().await);
-            }
             if (lacks_nft || chains.iter().any(is_filter))
                 && let Some(table) = (Variant { family, is_legacy: false }).filter_table().await
             {
@@ -73,7 +70,19 @@ impl Survey {
             let listing = nft::list_table(&family, &table).await.unwrap_or_default();
             survey.nftables.push(NftTable { chains, rules: nft_parser::parse(&listing) });
         }
-        survey
+        survey.with_legacy_rules().await
+    }
+
+    /// Lists the legacy iptables rules, which have no generation, and keeps all others.
+    pub(super) async fn with_legacy_rules(mut self) -> Self {
+        self.iptables.retain(|table| !table.variant.is_legacy);
+        for family in FAMILIES {
+            if has_legacy_table(family, "filter") {
+                self.iptables.extend(Variant { family, is_legacy: true }.filter_table().await);
+            }
+        }
+        self.iptables.sort_by_key(|table| (table.variant.family, !table.variant.is_legacy));
+        self
     }
 
     /// Returns firewalld's rules, if it manages this network namespace.

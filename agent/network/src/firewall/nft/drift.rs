@@ -1,72 +1,104 @@
-//! Detects external changes to the engine's nftables tables.
+//! Detects external changes to the engine's nftables tables, without running `nft`.
 
 use std::time::{Duration, Instant};
+use std::{io, mem};
 
-use super::{generation, list};
+use netlink_sys::Socket;
+
+use super::change::Change;
+use super::fingerprint::Fingerprint;
 use crate::kernel::netlink::NetfilterConnection;
-use crate::model::firewall::Family;
 
-/// Ratio of the pause after listing the tables to the listing's duration, which can be seconds.
-const PAUSE_FACTOR: u32 = 20;
+/// Ratio of the pause after reading intact tables to the time that it took.
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// Baseline of the applied rules, for drift detection.
+/// Baseline of the applied rules. All generations are those of
+/// [`super::Connection::foreign_generation`].
 #[derive(Debug, Default)]
 pub(super) struct DriftDetector {
-    connection: NetfilterConnection,
-    /// Ruleset generation at which the tables were last known to be intact.
-    generation: Option<u32>,
-    /// Listing of the intact tables, or `None` if not captured yet.
-    listing: Option<String>,
-    /// Earliest time to capture a new baseline.
-    next_capture: Option<Instant>,
+    reader: NetfilterConnection,
+    /// Generation at which the tables were last known to be intact.
+    verified: Option<u32>,
+    /// Fingerprints of the intact tables. Without them, every external change counts as drift.
+    baseline: Option<Vec<Fingerprint>>,
+    next_check: Option<Instant>,
 }
 
 impl DriftDetector {
-    /// Resets the baseline after the engine has changed the rules.
-    pub(super) fn reset(&mut self) {
-        self.generation = self.current_generation();
-        self.listing = None;
+    /// Completes the fingerprints of tables that were just loaded with their rules, and makes them
+    /// the baseline. `before` is the generation before the load.
+    pub(super) async fn reset(
+        &mut self,
+        mut tables: Vec<Fingerprint>,
+        rule_count: usize,
+        before: Option<u32>,
+    ) {
+        self.verified = before.map(|generation| generation.wrapping_add(1));
+        (self.baseline, self.next_check) = (None, None);
+        let read = self.read(move |socket| {
+            tables.iter_mut().try_for_each(|table| table.read_chains(socket))?;
+            Ok(tables)
+        });
+        // Another process may have flushed or added rules since the load.
+        self.baseline = read.await.filter(|tables: &Vec<Fingerprint>| {
+            tables.iter().map(Fingerprint::rule_count).sum::<usize>() == rule_count
+        });
     }
 
-    /// Resets the baseline after one transaction since generation `before`. If the generation
-    /// advanced by more than one, another process intervened and the current rules are not trusted.
-    pub(super) fn reset_since(&mut self, before: Option<u32>) {
-        self.reset();
-        let expected = before.map(|before| before.wrapping_add(1));
-        self.generation = self.generation.filter(|now| Some(*now) == expected);
+    /// Updates the baseline after the engine has committed a change to each table.
+    pub(super) fn record(&mut self, changes: &[Change]) {
+        let Some(mut tables) = self.baseline.take() else { return };
+        let updated = self.reader.with_socket(|socket| {
+            tables.iter_mut().zip(changes).try_for_each(|(table, change)| {
+                table.count_elements(change);
+                change.chains.keys().try_for_each(|chain| table.read_chain(socket, chain))
+            })
+        });
+        self.baseline = updated.is_ok().then_some(tables);
     }
 
-    /// Returns the host's current ruleset generation.
-    pub(super) fn current_generation(&mut self) -> Option<u32> {
-        self.connection.with_socket(generation).ok()
-    }
-
-    /// Returns whether the tables may have been modified externally. Costs only one netlink request
-    /// if no rules on the host have changed.
-    pub(super) async fn has_drifted(&mut self, table: &str, families: &[Family]) -> bool {
-        let Some(now) = self.current_generation() else { return false };
-        let untouched = self.generation == Some(now);
+    /// Returns whether the tables were modified externally. They are read only if another process
+    /// has changed some rule on the host.
+    pub(super) async fn has_drifted(&mut self, generation: Option<u32>) -> bool {
         let begin = Instant::now();
-        let is_paused = self.next_capture.is_some_and(|until| begin < until);
-        // Until a baseline is captured, any external change causes the tables to be replaced.
-        if untouched && (self.listing.is_some() || is_paused) {
+        let is_paused = self.next_check.is_some_and(|next| begin < next);
+        if generation.is_none() || generation == self.verified || is_paused {
             return false;
         }
-        let mut listing = Some(String::new());
-        for family in families {
-            let one = list(*family, table).await;
-            listing = listing.zip(one).map(|(all, one)| all + &one);
+        let Some(tables) = self.baseline.clone() else { return true };
+        let is_intact = self.read(move |socket| {
+            for table in &tables {
+                // A dump can skip or repeat entries during a transaction or while a set is resized.
+                if !(table.is_current(socket)? || table.is_current(socket)?) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        });
+        if is_intact.await != Some(true) {
+            return true;
         }
-        self.next_capture =
-            Some(begin + begin.elapsed().min(Duration::from_secs(10)) * PAUSE_FACTOR);
-        // The listing is valid only if the generation did not change while it was read.
-        let is_current = self.current_generation() == Some(now);
-        if listing.is_some() && is_current && (untouched || listing == self.listing) {
-            self.generation = Some(now);
-            self.listing = listing;
-            return false;
-        }
-        // A table that cannot be listed is never intact, whatever else changed meanwhile.
-        is_current || listing.is_none()
+        self.verified = generation;
+        self.next_check = Some(begin + (begin.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE));
+        false
+    }
+
+    /// Ends the pause between checks.
+    #[cfg(test)]
+    pub(super) fn resume(&mut self) {
+        self.next_check = None;
+    }
+
+    /// Runs dumps on a blocking thread, because their duration grows with the tables.
+    async fn read<T: Send + 'static>(
+        &mut self,
+        dumps: impl FnOnce(&Socket) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let mut reader = mem::take(&mut self.reader);
+        let task = tokio::task::spawn_blocking(move || (reader.with_socket(dumps), reader));
+        let (result, reader) = task.await.ok()?;
+        self.reader = reader;
+        result.inspect_err(|error| tracing::debug!(%error, "cannot read the nftables rules")).ok()
     }
 }

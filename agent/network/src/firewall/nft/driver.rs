@@ -1,96 +1,92 @@
 //! Tracks the applied nftables ruleset and updates it.
 
 use crate::error::NetworkError;
-use crate::firewall::nft::ruleset::{self, Rules};
-use crate::kernel::netlink::NetfilterConnection;
 use crate::model::firewall::{Family, FirewallModel};
 use crate::model::name::InstanceNames;
 
 use super::drift::DriftDetector;
-use super::set_elements::{self, Set};
-use super::{apply, check, delete_tables};
+use super::fingerprint::Fingerprint;
+use super::ruleset::Rules;
+use super::{Connection, apply, check, delete_tables};
 
 /// The nftables firewall backend.
 pub(crate) struct Nft {
     names: InstanceNames,
-    /// The applied rules. `None` until the first apply, although a table from a previous run may
-    /// exist.
+    /// The last applied models. Empty until the first apply, although a table from a previous run
+    /// may exist.
+    views: Vec<FirewallModel>,
+    /// The loaded rules for `views`. `None` if the kernel is known to have different ones.
     rules: Option<Rules>,
-    elements: NetfilterConnection,
+    connection: Connection,
     drift: DriftDetector,
 }
 
 impl Nft {
     pub(crate) async fn open(names: InstanceNames) -> Result<Self, NetworkError> {
         check().await?;
-        let (elements, drift) = (NetfilterConnection::default(), DriftDetector::default());
-        Ok(Self { names, rules: None, elements, drift })
+        let (connection, drift) = (Connection::default(), DriftDetector::default());
+        Ok(Self { names, views: Vec::new(), rules: None, connection, drift })
+    }
+
+    pub(crate) fn connection(&self) -> Connection {
+        self.connection.clone()
     }
 
     pub(crate) async fn apply(&mut self, views: &[FirewallModel]) -> Result<(), NetworkError> {
-        let rules = Rules::new(&self.names, views);
-        if self.rules.as_ref() == Some(&rules) {
-            return Ok(());
-        }
-        self.apply_rules(&rules).await?;
-        self.rules = Some(rules);
-        self.drift.reset();
-        Ok(())
+        if self.update(views) { Ok(()) } else { self.load(views.to_vec()).await }
     }
 
-    /// Applies container and endpoint changes incrementally. Any other change replaces the tables.
-    async fn apply_rules(&mut self, rules: &Rules) -> Result<(), NetworkError> {
-        if let Some(before) = self.rules.clone()
-            && let Some(change) = rules.change_from(&before)
-        {
-            match self.apply_incremental(&before, rules, &change).await {
-                Ok(()) => return Ok(()),
-                // The table was modified externally. Fall back to replacing it.
-                Err(error) => {
-                    tracing::info!(%error, "incremental nftables update failed; replacing the table")
-                }
-            }
+    /// Applies the models in one netlink transaction. Returns false if the tables must be replaced.
+    fn update(&mut self, views: &[FirewallModel]) -> bool {
+        let changes = self.rules.as_mut().and_then(|rules| rules.update(&self.names, views));
+        let Some(changes) = changes else { return false };
+        let table = self.names.table();
+        let tables = changes.iter().zip(views);
+        let requests = tables.flat_map(|(change, view)| change.requests(view.family, &table));
+        if let Err(error) = self.connection.commit(requests.collect()) {
+            tracing::info!(%error, "incremental nftables update failed; replacing the table");
+            self.rules = None;
+            return false;
         }
-        apply(&rules.script()).await?;
-        let has_ipv6 = |rules: &Rules| rules.tables.iter().any(|t| t.family == Family::V6);
-        if !has_ipv6(rules) && self.rules.as_ref().is_none_or(has_ipv6) {
+        self.drift.record(&changes);
+        self.views = views.to_vec();
+        true
+    }
+
+    /// Replaces the tables with `nft`, in one transaction.
+    async fn load(&mut self, views: Vec<FirewallModel>) -> Result<(), NetworkError> {
+        let (rules, name) = (Rules::new(&self.names, &views), self.names.table());
+        let (mut script, mut fingerprints, mut rule_count) = (String::new(), Vec::new(), 0);
+        for table in &rules.tables {
+            let contents = table.contents();
+            script += &table.script(&contents);
+            rule_count += table.rule_count(&contents);
+            let mut fingerprint = Fingerprint::new(table.family(), &name, table.set_names());
+            fingerprint.count_elements(&contents);
+            fingerprints.push(fingerprint);
+        }
+        let generation = self.connection.foreign_generation();
+        // If this call is cancelled, it is unknown which rules the kernel has.
+        let previous = self.rules.take();
+        if let Err(error) = apply(&script).await {
+            self.rules = previous;
+            return Err(error);
+        }
+        self.drift.reset(fingerprints, rule_count, generation).await;
+        let has_ipv6 = |views: &[FirewallModel]| views.iter().any(|view| view.family == Family::V6);
+        if !has_ipv6(&views) && (self.views.is_empty() || has_ipv6(&self.views)) {
             // This fails on a kernel without IPv6, where no such table can exist.
-            let gone = delete_tables(&self.names.table(), &[Family::V6]).await;
-            if self.rules.is_some() {
+            let gone = delete_tables(&name, &[Family::V6]).await;
+            if !self.views.is_empty() {
                 gone?;
             }
         }
+        (self.views, self.rules) = (views, Some(rules));
         Ok(())
     }
 
-    async fn apply_incremental(
-        &mut self,
-        before: &Rules,
-        rules: &Rules,
-        change: &str,
-    ) -> Result<(), NetworkError> {
-        let table = &self.names.table();
-        for (before, now) in before.tables.iter().zip(&rules.tables) {
-            let keys = |from: &ruleset::Table, without: &ruleset::Table| -> Vec<Vec<u8>> {
-                from.own.difference(&without.own).map(|own| ruleset::hairpin_key(*own)).collect()
-            };
-            let set = Set { table, name: ruleset::HAIRPIN_SET, family: now.family };
-            let (out, into) = (keys(before, now), keys(now, before));
-            if !out.is_empty() || !into.is_empty() {
-                let changed = self
-                    .elements
-                    .with_socket(|socket| set_elements::change(socket, set, &out, &into));
-                changed.map_err(|error| NetworkError::Nft(error.to_string()))?;
-            }
-        }
-        match change {
-            "" => Ok(()),
-            change => apply(change).await,
-        }
-    }
-
     pub(crate) async fn clear(&mut self) -> Result<(), NetworkError> {
-        self.rules = None;
+        (self.views, self.rules) = (Vec::new(), None);
         let table = self.names.table();
         // A kernel without IPv6 has no IPv6 table.
         let v6 = delete_tables(&table, &[Family::V6]).await;
@@ -101,22 +97,19 @@ impl Nft {
     }
 
     pub(crate) async fn restore(&mut self) -> Result<bool, NetworkError> {
-        let Some(rules) = &self.rules else { return Ok(false) };
-        let (table, families) = (self.names.table(), rules.families());
-        let mut restored = Ok(false);
-        if self.drift.has_drifted(&table, &families).await {
-            let before = self.drift.current_generation();
-            restored = apply(&rules.script()).await.map(|()| true);
-            // After a failure, a new generation can only be another process's transaction.
-            self.drift.reset_since(before.filter(|_| restored.is_ok()));
-            // Capture the baseline now, before frequent changes to other tables prevent it.
-            if restored.is_ok() && self.drift.has_drifted(&table, &families).await {
-                tracing::debug!(
-                    table,
-                    "nftables ruleset changed again right after it was restored"
-                );
-            }
+        if self.views.is_empty() {
+            return Ok(false);
         }
-        restored
+        let generation = self.connection.foreign_generation();
+        if self.rules.is_some() && !self.drift.has_drifted(generation).await {
+            return Ok(false);
+        }
+        self.rules = None;
+        self.load(self.views.clone()).await.map(|()| true)
     }
 }
+
+#[cfg(test)]
+mod random_states;
+#[cfg(test)]
+mod tests;

@@ -79,15 +79,13 @@ pub(super) const CHAINS: &str = r#"
     iifname "VETHS" jump rpf_check
     meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
     DOCKER_RESOLVER
-    iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network FAMILY daddr vmap @vips
-    fib daddr type local FAMILY daddr . meta l4proto . th dport vmap @published_at
-    fib daddr type local jump port_ranges
-    fib daddr type local meta l4proto . th dport vmap @published
+    iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network meta priority set FAMILY daddr map @vips goto balance
+    fib daddr type local goto host_ports
   }
   chain output {
     type nat hook output priority -100; policy accept;
-    FAMILY daddr vmap @vips
-    FAMILY daddr != LOOPBACK fib daddr type local jump unbound_ranges
+    meta priority set FAMILY daddr map @vips goto balance
+    FAMILY daddr != LOOPBACK fib daddr type local goto unbound_ports
   }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;

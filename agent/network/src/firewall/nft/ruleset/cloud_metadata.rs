@@ -20,11 +20,9 @@ const CHAINS: &str = r#"  chain metadata_input {
   }
 "#;
 
-/// Appends the set and the chains to a table's template, if the addresses are blocked.
+/// Appends the chains, if the addresses are blocked.
 pub(super) fn append(text: &mut String, names: &InstanceNames, view: &FirewallModel) {
-    let blocked: Vec<String> = view.blocked_metadata().map(|address| address.to_string()).collect();
-    if !blocked.is_empty() {
-        super::set(text, "set cloud_metadata", "ADDRESS", &blocked);
+    if view.blocked_metadata().next().is_some() {
         text.push_str(&CHAINS.replace("VETHS", &names.veths()));
     }
 }

@@ -1,108 +1,157 @@
-//! nftables load balancing rules for service VIPs and published ports.
+//! Load balancing for service VIPs and published ports (decision 0104).
+//!
+//! The first packet of a connection takes three steps, and carries each result in its priority:
+//!
+//! 1. A map, or a rule for a port range, translates the destination to the load balancer's slot.
+//! 2. The slot's rule selects one of its classes ([`super::pools`]).
+//! 3. A map translates the class to an endpoint.
 
-use std::fmt::Display;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
 
-use crate::model::firewall::{FirewallModel, Frontend, LoadBalancer};
-use crate::model::port_range::PortRange;
+use super::pools::{CLASSES_PER_POOL, Pools};
+use super::port_ranges::{PortRanges, Range, host_port};
+use crate::firewall::nft::change::Change;
+use crate::firewall::nft::element::{Class, Element, Field};
+use crate::firewall::nft::rule::Selector;
+use crate::model::collections::{OrdMap, map_changes};
+use crate::model::firewall::{Frontend, LoadBalancer};
 use crate::model::session_affinity;
-
-/// The load balancing chains and the map elements that jump to them.
-#[derive(Default)]
-pub(super) struct Balance {
-    /// Single-rule chains, as (name, rule).
-    pub(super) chains: Vec<(String, String)>,
-    pub(super) vips: Vec<String>,
-    pub(super) published: Vec<String>,
-    pub(super) published_at: Vec<String>,
-    /// Rules that jump to the chains of port ranges, those on a specific address first. Interval
-    /// maps cannot replace them, because nft 1.0.6 miscompiles such lookups by protocol.
-    pub(super) ranges: Vec<String>,
-    /// The rules in `ranges` that also apply to host processes.
-    pub(super) unbound_ranges: Vec<String>,
-}
-
-impl Balance {
-    pub(super) fn from_view(view: &FirewallModel) -> Self {
-        let mut balance = Self::default();
-        let family = view.family.expand("FAMILY");
-        for LoadBalancer { name, frontend, targets, sticky } in &view.balancers {
-            let (map, key, rule) = match frontend {
-                Frontend::Vip(vip) => {
-                    let to = select_target(&family, targets, *sticky);
-                    (&mut balance.vips, vip.to_string(), format!("dnat {family} to {to}"))
-                }
-                Frontend::Port { address, protocol, published, target, is_bound } => {
-                    let to = select_socket(&family, targets, *sticky, *published, *target);
-                    let rule = format!("meta l4proto {protocol} dnat {family} to {to}");
-                    if !published.is_single() || !is_bound {
-                        let at =
-                            address.map(|at| format!("{family} daddr {at} ")).unwrap_or_default();
-                        let jump = format!("{at}{protocol} dport {published} goto {name}");
-                        let position = |rules: &[String]| address.map_or(rules.len(), |_| 0);
-                        if !is_bound {
-                            balance
-                                .unbound_ranges
-                                .insert(position(&balance.unbound_ranges), jump.clone());
-                        }
-                        balance.ranges.insert(position(&balance.ranges), jump);
-                        balance.chains.push((name.clone(), rule));
-                        continue;
-                    }
-                    let key = format!("{protocol} . {published}");
-                    match address {
-                        None => (&mut balance.published, key, rule),
-                        Some(at) => (&mut balance.published_at, format!("{at} . {key}"), rule),
-                    }
-                }
-            };
-            map.push(format!("{key} : goto {name}"));
-            balance.chains.push((name.clone(), rule));
-        }
-        balance
-    }
-}
-
-/// Returns an expression that selects a target and translates the `published` ports to `ports`.
-fn select_socket(
-    family: &str,
-    targets: &[impl Display],
-    sticky: bool,
-    published: PortRange,
-    ports: PortRange,
-) -> String {
-    if ports.is_single() {
-        let sockets: Vec<String> = targets.iter().map(|one| format!("{one} . {ports}")).collect();
-        return select_target(family, &sockets, sticky);
-    }
-    let address = select_target(family, targets, sticky);
-    if published == ports {
-        return address;
-    }
-    // nftables cannot add an offset to a port.
-    let pairs = published.ports().zip(ports.ports()).map(|(from, to)| format!("{from} : {to}"));
-    format!("{address} : th dport map {{ {} }}", pairs.collect::<Vec<_>>().join(", "))
-}
 
 /// Minimum number of client buckets. More buckets give a more even distribution.
 const MIN_BUCKETS: usize = 128;
-/// Hash seed. Fixed, so that all nodes put a client in the same bucket.
-const SEED: &str = "0x5a10";
 
-/// Returns an expression that selects a target round-robin, or by client address if `sticky` is
-/// set.
-fn select_target(family: &str, targets: &[impl Display], sticky: bool) -> String {
-    let (selector, entries): (String, Vec<String>) = if sticky {
-        let buckets = MIN_BUCKETS.max((4 * targets.len()).next_power_of_two());
-        let bucket = |number| {
-            let target = &targets[session_affinity::choose(number, targets)?];
-            Some(format!("{number} : {target}"))
-        };
-        let selector = format!("jhash {family} saddr mod {buckets} seed {SEED}");
-        (selector, (0..buckets).filter_map(bucket).collect())
-    } else {
-        let numbered = targets.iter().enumerate();
-        let entries = numbered.map(|(number, target)| format!("{number} : {target}"));
-        (format!("numgen inc mod {}", targets.len()), entries.collect())
+/// The chains that find a slot and its endpoint. The priority is always overwritten first, because
+/// the sender may have chosen it. In `host_ports`, the last match wins. Few rules lead to `balance`,
+/// because the kernel validates all pools once for each.
+///
+/// A packet finds no endpoint only if a transaction overtakes it. It is dropped, so that no
+/// untranslated flow is recorded.
+pub(super) const CHAINS: &str = r#"  chain host_ports {
+    meta priority set "none"
+    meta priority set meta l4proto . th dport map @published
+    jump port_ranges
+    meta priority set FAMILY daddr . meta l4proto . th dport map @published_at
+    meta priority != "none" goto balance
+  }
+  chain unbound_ports {
+    meta priority set "none"
+    jump unbound_ranges
+    meta priority != "none" goto balance
+  }
+  chain balance {
+    meta priority & "ffff:0" vmap @pools
+    dnat FAMILY to meta priority map @endpoints
+    meta l4proto { tcp, udp, sctp } dnat FAMILY to meta priority map @endpoint_ports
+    meta l4proto { tcp, udp, sctp } dnat FAMILY to meta priority map @shifted_endpoints : FAMILY daddr . meta l4proto . th dport map @shifted_at
+    meta l4proto { tcp, udp, sctp } dnat FAMILY to meta priority map @shifted_endpoints : meta l4proto . th dport map @shifted
+    drop
+  }
+"#;
+
+type Balancers = OrdMap<Frontend, Arc<LoadBalancer>>;
+
+/// The slots of a table's load balancers.
+#[derive(Debug, Default)]
+pub(super) struct Balance {
+    pools: Pools,
+    slots: BTreeMap<Frontend, Class>,
+    ranges: PortRanges,
+}
+
+impl Balance {
+    pub(super) fn new(balancers: &Balancers) -> Self {
+        let (mut balance, mut unused) = (Self::default(), Change::default());
+        for (key, balancer) in balancers {
+            let slot = balance.pools.acquire(selector(balancer), &mut unused);
+            balance.slots.insert(*key, slot);
+            balance.ranges.set(*key, Range::of(balancer.frontend, slot), &mut unused);
+        }
+        balance
+    }
+
+    /// Adds all elements and chains for the current load balancers.
+    pub(super) fn add_all(&self, balancers: &Balancers, change: &mut Change) {
+        self.pools.add_all(change);
+        self.ranges.add_all(change);
+        for (balancer, slot) in balancers.values().zip(self.slots.values()) {
+            change.record(elements(balancer, *slot), true);
+        }
+    }
+
+    /// Moves from the `old` load balancers to the `new` ones.
+    pub(super) fn update(&mut self, old: &Balancers, new: &Balancers, change: &mut Change) {
+        let (mut vacated, mut have_ranges_changed) = (Vec::new(), false);
+        for (key, old, new) in map_changes(old, new) {
+            let (mut kept, mut range) = (None, None);
+            if let Some((old, slot)) = old.zip(self.slots.remove(key)) {
+                change.record(elements(old, slot), false);
+                match new.is_some_and(|new| selector(new) == selector(old)) {
+                    true => kept = Some(slot),
+                    false => vacated.push(slot),
+                }
+            }
+            if let Some(new) = new {
+                let slot = kept.unwrap_or_else(|| self.pools.acquire(selector(new), change));
+                self.slots.insert(*key, slot);
+                change.record(elements(new, slot), true);
+                range = Range::of(new.frontend, slot);
+            }
+            have_ranges_changed |= self.ranges.set(*key, range, change);
+        }
+        if have_ranges_changed {
+            self.ranges.add_chains(change);
+        }
+        // Release slots last, or a packet that this transaction overtakes could reach another service.
+        vacated.into_iter().for_each(|slot| self.pools.release(slot));
+    }
+}
+
+fn selector(balancer: &LoadBalancer) -> Selector {
+    let limit = |count: usize| count.clamp(1, CLASSES_PER_POOL as usize) as u32;
+    match balancer.targets.len() {
+        count @ 2.. if balancer.sticky => {
+            Selector::ClientHash(limit(MIN_BUCKETS.max((4 * count).next_power_of_two())))
+        }
+        count => Selector::RoundRobin(limit(count)),
+    }
+}
+
+/// Returns the elements that lead from a load balancer's frontend to its slot, and from there to its
+/// endpoints.
+fn elements(balancer: &LoadBalancer, slot: Class) -> Vec<Element> {
+    let range = Range::of(balancer.frontend, slot);
+    let (frontend, port) = match balancer.frontend {
+        Frontend::Vip(vip) => (Element::new("vips", [Field::Address(vip)]), None),
+        Frontend::Port { address, protocol, published, target, .. } => (
+            host_port(["published", "published_at"], (protocol, published.first, address)),
+            target.is_single().then_some(target.first),
+        ),
     };
-    format!("{selector} map {{ {} }}", entries.join(", "))
+    let map = match port {
+        Some(_) => "endpoint_ports",
+        None if range.is_some_and(|range| range.is_shifted()) => "shifted_endpoints",
+        None => "endpoints",
+    };
+    let endpoints = (slot.0..).zip(choices(balancer, port)).map(|(class, address)| {
+        let endpoint = [Field::Address(address)].into_iter().chain(port.map(Field::Port));
+        Element::new(map, [Field::Class(Class(class))]).with(Vec::from_iter(endpoint))
+    });
+    endpoints.chain(range.is_none().then(|| frontend.with([Field::Class(slot)]))).collect()
+}
+
+/// Returns the endpoint for each class of the slot.
+fn choices(balancer: &LoadBalancer, port: Option<u16>) -> Vec<IpAddr> {
+    let targets = &balancer.targets;
+    match selector(balancer) {
+        Selector::RoundRobin(count) => targets.iter().copied().take(count as usize).collect(),
+        Selector::ClientHash(buckets) => {
+            // These names are hashed, so nodes of all versions must spell them alike.
+            let suffix = port.map(|port| format!(" . {port}")).unwrap_or_default();
+            let names: Vec<String> = targets.iter().map(|one| format!("{one}{suffix}")).collect();
+            let chosen = (0..buckets).filter_map(|bucket| session_affinity::choose(bucket, &names));
+            chosen.map(|index| targets[index]).collect()
+        }
+    }
 }

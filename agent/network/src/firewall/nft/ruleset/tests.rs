@@ -8,9 +8,10 @@ use crate::model::desired::{
     Attachment, Container, Desired, Endpoint, HostPort, Network, Overlay, Peer, PortMode, Protocol,
     PublishedPort, Service,
 };
-use crate::model::firewall::HostState;
+use crate::model::firewall::{Device, HostState};
 use ipnet::Ipv4Net;
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
 fn rules_of(instance: &str, desired: &Desired, marks: &Marks) -> Rules {
     let has_ipv6 = desired.networks.iter().any(|network| network.subnet6.is_some());
@@ -108,12 +109,12 @@ fn publishing(ports: Vec<PublishedPort>) -> Desired {
         encryption: None,
         overlay: None,
         networks: vec![network(1)],
-        services: vec![Service { ports, ..service("web", endpoints) }],
+        services: Service::by_id([Service { ports, ..service("web", endpoints) }]),
         containers: vec![container("task1", &[(1, 11)])],
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     }
 }
 
@@ -178,13 +179,13 @@ fn generates_rules_for_one_network() {
     let desired = Desired {
         encryption: None,
         networks: vec![network(1)],
-        services: vec![service("web", endpoints)],
+        services: Service::by_id([service("web", endpoints)]),
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 12)])],
         overlay: None,
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_rules(&desired, "one_network.nft");
 }
@@ -207,13 +208,13 @@ fn dual_stack_network_adds_ipv6_table() {
             Network { subnet6: Some(v6), ..network(1) },
             Network { internal: true, ..network(2) },
         ],
-        services: vec![Service { ports, vips, ..service("web", endpoints) }],
+        services: Service::by_id([Service { ports, vips, ..service("web", endpoints) }]),
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
         overlay: Some(overlay),
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "dual_stack.nft");
     let alone = rules_of("", &desired.without_ipv6(), &marks).script();
@@ -226,56 +227,52 @@ fn isolates_networks() {
         encryption: None,
         overlay: None,
         networks: vec![network(1), Network { internal: true, ..network(2) }],
-        services: Vec::new(),
+        services: Default::default(),
         containers: vec![container("task1", &[(1, 11)]), container("task2", &[(1, 13), (2, 13)])],
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_rules(&desired, "two_networks.nft");
 }
 
+/// Lists the chains that an update rewrites, and the elements that it adds and removes.
+fn update(rules: &mut Rules, views: &[FirewallModel]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for change in rules.update(&InstanceNames::new(""), views).unwrap() {
+        lines.extend(change.chains.into_keys());
+        lines.extend(change.elements.iter().map(|(element, is_added)| {
+            format!("{}{} {element}", if *is_added { '+' } else { '-' }, element.set)
+        }));
+    }
+    lines
+}
+
 #[test]
-fn updates_endpoints_incrementally() {
-    let of = |endpoints: Vec<Endpoint>, networks: Vec<Network>| {
-        let vips = BTreeMap::from([("net1".to_owned(), address(1, 2))]);
-        let ports = vec![port(Protocol::Tcp, 8080, 80)];
-        let web = Service { ports, vips, ..service("web", endpoints) };
-        let desired = Desired { networks, services: vec![web], ..Desired::default() };
-        rules_of("", &desired, &Marks::default())
+fn endpoint_changes_only_touch_elements_of_their_service() {
+    let of = |hosts: &[u8]| {
+        let with_vip = |id: &str, vip: u8, hosts: &[u8]| {
+            let endpoints = hosts.iter().map(|&host| endpoint(host.into(), true, &[(1, host)]));
+            let vips = BTreeMap::from([("net1".to_owned(), address(1, vip))]);
+            Service { vips, ..service(id, endpoints.collect()) }
+        };
+        let all = [with_vip("a", 2, &[21]), with_vip("b", 3, &[31, 32]), with_vip("c", 4, hosts)];
+        let services = Service::by_id(all);
+        let desired = Desired { networks: vec![network(1)], services, ..Desired::default() };
+        FirewallModel::all(&desired, &Marks::default(), &HostState::default())
     };
-    let one = || vec![endpoint(1, true, &[(1, 11)])];
-    let none = of(Vec::new(), vec![network(1)]);
-    let first = of(one(), vec![network(1)]);
-    let two = of([one(), vec![endpoint(2, true, &[(1, 12)])]].concat(), vec![network(1)]);
-    assert_eq!(first.change_from(&first).as_deref(), Some(""));
+    let mut rules = Rules::new(&InstanceNames::new(""), &of(&[]));
     assert_eq!(
-        first.change_from(&none).unwrap(),
-        "add chain ip shoal port_web_0\n\
-         add chain ip shoal vip_web_0\n\
-         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 . 80 }\n\
-         add rule ip shoal vip_web_0 dnat ip to numgen inc mod 1 map { 0 : 10.1.0.11 }\n\
-         add element ip shoal dnat_ports { tcp . 8080 }\n\
-         add element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
-         add element ip shoal published { tcp . 8080 : goto port_web_0 }\n"
+        update(&mut rules, &of(&[41])),
+        [r#"+endpoints "a000:1" : 10.1.0.41"#, r#"+vips 10.1.0.4 : "a000:1""#]
     );
+    assert_eq!(update(&mut rules, &of(&[41, 42])).len(), 5);
     assert_eq!(
-        two.change_from(&first).unwrap(),
-        "flush chain ip shoal port_web_0\n\
-         flush chain ip shoal vip_web_0\n\
-         add rule ip shoal port_web_0 meta l4proto tcp dnat ip to numgen inc mod 2 map { 0 : 10.1.0.11 . 80, 1 : 10.1.0.12 . 80 }\n\
-         add rule ip shoal vip_web_0 dnat ip to numgen inc mod 2 map { 0 : 10.1.0.11, 1 : 10.1.0.12 }\n"
+        update(&mut rules, &of(&[41, 43])),
+        [r#"-endpoints "a001:3" : 10.1.0.42"#, r#"+endpoints "a001:3" : 10.1.0.43"#]
     );
-    assert_eq!(
-        none.change_from(&first).unwrap(),
-        "delete element ip shoal dnat_ports { tcp . 8080 }\n\
-         delete element ip shoal vips { 10.1.0.2 : goto vip_web_0 }\n\
-         delete element ip shoal published { tcp . 8080 : goto port_web_0 }\n\
-         flush chain ip shoal port_web_0\ndelete chain ip shoal port_web_0\n\
-         flush chain ip shoal vip_web_0\ndelete chain ip shoal vip_web_0\n"
-    );
-    assert_eq!(of(one(), vec![network(1), network(2)]).change_from(&first), None);
+    assert_eq!(update(&mut rules, &of(&[])).len(), 3);
 }
 
 #[test]
@@ -284,8 +281,7 @@ fn updates_rejected_ports_incrementally_per_family() {
         let idle_ports = idle_ports.iter().copied().collect();
         let host = HostState { has_ipv6: true, idle_ports, ..HostState::default() };
         let desired = Desired { networks: vec![network(1)], ..Desired::default() };
-        let views = FirewallModel::all(&desired, &Marks::default(), &host);
-        Rules::new(&InstanceNames::new(""), &views)
+        FirewallModel::all(&desired, &Marks::default(), &host)
     };
     let at = |address: &str| Some(address.parse().unwrap());
     let idle_ports = [
@@ -296,11 +292,15 @@ fn updates_rejected_ports_incrementally_per_family() {
         (Protocol::Tcp, 83, at("::1")),
     ];
     assert_eq!(
-        of(&idle_ports).change_from(&of(&[])).unwrap(),
-        "add element ip shoal refused { tcp . 80, udp . 53 }\n\
-         add element ip shoal refused_at { 192.0.2.10 . tcp . 82 }\n\
-         add element ip6 shoal refused { tcp . 80, tcp . 81 }\n\
-         add element ip6 shoal refused_at { ::1 . tcp . 83 }\n"
+        update(&mut Rules::new(&InstanceNames::new(""), &of(&[])), &of(&idle_ports)),
+        [
+            "+refused tcp . 80",
+            "+refused udp . 53",
+            "+refused_at 192.0.2.10 . tcp . 82",
+            "+refused tcp . 80",
+            "+refused tcp . 81",
+            "+refused_at ::1 . tcp . 83"
+        ]
     );
 }
 
@@ -311,15 +311,23 @@ fn sticky_map_is_identical_on_all_nodes() {
         let ports = vec![port(Protocol::Tcp, 8080, 80)];
         let vips = BTreeMap::from([("net1".to_owned(), address(1, 2))]);
         let web = Service { sticky: true, ports, vips, ..service("web", endpoints) };
-        rules(&Desired { networks: vec![network(1)], services: vec![web], ..Desired::default() })
+        rules(&Desired {
+            networks: vec![network(1)],
+            services: Service::by_id([web]),
+            ..Desired::default()
+        })
     };
     let script = of(true);
     assert_eq!(script, of(false), "the map must not depend on which endpoint is local");
-    let chains = script.lines().filter(|line| line.contains("jhash ip saddr mod 128 seed 0x5a10"));
-    for chain in chains.clone() {
-        assert_eq!((chain.matches(" : ").count(), chain.contains("10.1.0.12")), (128, true));
+    assert!(script.contains("jhash ip saddr mod 128 seed 0x5a10"), "{script}");
+    // The endpoints that version 0.1.0 assigns to the first buckets.
+    for (map, expected) in
+        [("endpoints", "221221112111221221112112"), ("endpoint_ports", "212221111121221221221212")]
+    {
+        let buckets = elements(&script, map).unwrap().split("10.1.0.1").skip(1);
+        let buckets: String = buckets.map(|rest| &rest[..1]).collect();
+        assert!(buckets.len() == 128 && buckets.starts_with(expected), "{map}: {buckets}");
     }
-    assert_eq!(chains.count(), 2, "one chain for the VIP and one for the port");
 }
 
 #[test]
@@ -336,15 +344,15 @@ fn published_ports_prefer_local_endpoints() {
         encryption: None,
         overlay: None,
         networks: vec![network(1)],
-        services: vec![
+        services: Service::by_id([
             Service { ports: web_ports, ..service("a_web", web) },
             Service { ports: vec![on_host], ..service("b_probe", probe) },
-        ],
+        ]),
         containers: vec![container("task1", &[(1, 11)])],
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_rules(&desired, "published_ports.nft");
 }
@@ -358,12 +366,12 @@ fn routes_replies_through_forwarding_node() {
         encryption: None,
         overlay: Some(overlay),
         networks: vec![network(1)],
-        services: vec![Service { ports, ..service("web", far) }],
+        services: Service::by_id([Service { ports, ..service("web", far) }]),
         containers: Vec::new(),
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_script(&rules_of("", &desired, &marks).script(), "other_nodes.nft");
 }
@@ -383,12 +391,12 @@ fn vip_targets_endpoints_on_same_network() {
         encryption: None,
         overlay: None,
         networks: vec![network(1), network(2)],
-        services: vec![Service { vips: vips.into(), ..service("web", endpoints) }],
+        services: Service::by_id([Service { vips: vips.into(), ..service("web", endpoints) }]),
         containers: vec![container("task1", &[(1, 11), (2, 11)])],
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     assert_rules(&desired, "service_vip.nft");
 }
@@ -404,12 +412,12 @@ fn omits_rules_without_endpoints() {
         encryption: None,
         overlay: None,
         networks: vec![network(1)],
-        services: vec![idle, Service { ports: vec![remote], ..elsewhere }],
+        services: Service::by_id([idle, Service { ports: vec![remote], ..elsewhere }]),
         containers: Vec::new(),
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     let script = rules(&desired);
     assert_eq!(elements(&script, "vips"), None);
@@ -446,7 +454,7 @@ fn unspecified_host_ip_matches_all_addresses() {
     let bound = PublishedPort { host_ip: any, ..port(Protocol::Tcp, 8080, 80) };
     let script = rules(&publishing(vec![bound]));
     assert_eq!(script, rules(&publishing(vec![port(Protocol::Tcp, 8080, 80)])));
-    assert_eq!(elements(&script, "published"), Some("{ tcp . 8080 : goto port_web_0 }"));
+    assert_eq!(elements(&script, "published"), Some(r#"{ tcp . 8080 : "a000:0" }"#));
 }
 
 #[test]
@@ -480,39 +488,6 @@ fn script_replaces_only_own_table() {
 }
 
 #[test]
-fn declares_chains_before_maps() {
-    let vips = [("net1".to_owned(), address(1, 2)), ("net2".to_owned(), address(2, 2))];
-    let ports = vec![port(Protocol::Tcp, 8080, 80), port(Protocol::Sctp, 8080, 80)];
-    let endpoints = vec![endpoint(1, true, &[(1, 11), (2, 11)])];
-    let desired = Desired {
-        encryption: None,
-        overlay: None,
-        networks: vec![network(1), network(2)],
-        services: vec![
-            Service { ports, vips: vips.into(), ..service("a", endpoints.clone()) },
-            Service { ports: vec![port(Protocol::Tcp, 81, 80)], ..service("b", endpoints) },
-        ],
-        containers: Vec::new(),
-        remote_containers: Vec::new(),
-        http_backends: None,
-        block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
-    };
-    let script = rules(&desired);
-    let mut targets = Vec::new();
-    for (at, lead) in script.match_indices(": goto ") {
-        let name = script[at + lead.len()..].split([',', ' ']).next().unwrap();
-        let chain = script.find(&format!("  chain {name} {{\n"));
-        assert!(chain.is_some_and(|chain| chain < at), "{name}: {script}");
-        targets.push(name);
-    }
-    let all = targets.len();
-    targets.sort_unstable();
-    targets.dedup();
-    assert_eq!((all, targets.len()), (5, 5), "each entry should have its own chain");
-}
-
-#[test]
 fn excludes_endpoints_on_unreachable_nodes() {
     let endpoints = |hosts: &[u8]| {
         hosts.iter().map(|host| endpoint(u64::from(*host), *host == 11, &[(1, *host)])).collect()
@@ -522,7 +497,10 @@ fn excludes_endpoints_on_unreachable_nodes() {
     let of = |hosts: &[u8]| Desired {
         overlay: Some(overlay.clone()),
         networks: vec![network(1)],
-        services: vec![Service { ports: ports.clone(), ..service("web", endpoints(hosts)) }],
+        services: Service::by_id([Service {
+            ports: ports.clone(),
+            ..service("web", endpoints(hosts))
+        }]),
         ..Desired::default()
     };
     let lost = |nodes: &[u8]| nodes.iter().map(|last| Ipv4Addr::new(192, 0, 2, *last)).collect();
@@ -556,25 +534,25 @@ fn script_is_independent_of_input_order() {
         encryption: None,
         overlay: None,
         networks: vec![network(1), Network { internal: true, ..network(2) }, network(3)],
-        services: vec![
+        services: Service::by_id([
             Service { ports: web_ports, vips: vips.into(), ..service("web", web) },
             Service { ports: db_ports, ..service("db", vec![endpoint(4, true, &[(3, 11)])]) },
-        ],
+        ]),
         containers: vec![
             container("task1", &[(1, 11), (2, 11)]),
             container("task4", &[(3, 11)]),
             container("task9", &[(1, 19), (3, 19)]),
         ],
-        remote_containers: Vec::new(),
+        remote_containers: Default::default(),
         http_backends: None,
         block_cloud_metadata: false,
-        allocated: BTreeSet::new(),
+        allocated: Default::default(),
     };
     let mut second = first.clone();
     second.networks.reverse();
-    second.services.reverse();
     second.containers.reverse();
-    for service in &mut second.services {
+    for id in ["web", "db"] {
+        let service = second.service_mut(id).unwrap();
         service.ports.reverse();
         service.endpoints.reverse();
     }
@@ -612,7 +590,7 @@ fn drops_ipv6_from_ipv4_only_networks() {
     let [_, v6] = &Rules::new(&InstanceNames::new(""), &views).tables[..] else {
         panic!("expected an IPv6 table")
     };
-    assert_script(&v6.script(), "no_ipv6.nft");
+    assert_script(&v6.script(&v6.contents()), "no_ipv6.nft");
     let without = FirewallModel::all(&Desired::default(), &Marks::default(), &host);
     assert!(without.len() == 1 && without[0].is_idle());
 }
