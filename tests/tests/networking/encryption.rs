@@ -18,6 +18,20 @@ fn public_key(agent: &Agent) -> String {
     agent.wireguard("public-key")
 }
 
+/// Waits until the node's wireguard-go, if it has one, is tuned for throughput.
+fn expect_tuned(agent: &Agent) {
+    if agent.wireguard_go().is_none() {
+        return;
+    }
+    let script = "mount -t sysfs sysfs /mnt; cat /mnt/class/net/shoalvx*/gro_flush_timeout; \
+                  ss -4uanm 'sport = 2378' | grep -oP ',rb\\K[0-9]+'";
+    let settings = || -> Vec<u32> {
+        let text = agent.host.run("unshare", &["-m", "sh", "-c", script]);
+        text.lines().map(|line| line.parse().unwrap()).collect()
+    };
+    until("wireguard-go is tuned", settings, |now| matches!(now[..], [1.., 2_000_000..]));
+}
+
 #[test]
 fn no_plaintext_crosses_the_switch_and_connections_survive() {
     let _permit = serial_guard();
@@ -70,6 +84,7 @@ fn no_plaintext_crosses_the_switch_and_connections_survive() {
     exchange("after a key rotation");
     assert_ne!(public_key(worker), before.0);
     assert!(!manager.wireguard("peers").contains(&before.0));
+    expect_tuned(worker);
 
     worker.break_tunnel();
     exchange("after the tunnel has crashed");
@@ -82,6 +97,7 @@ fn no_plaintext_crosses_the_switch_and_connections_survive() {
     manager.must(&["node", "rm", "--force", "w3"]);
     until("its key is removed", || worker.wireguard("peers"), |keys| keys.lines().count() == 2);
     assert!(!d.reaches(&b));
+    expect_tuned(worker);
     assert!(!capture.has_marker(&manager.host), "plaintext has crossed the switch");
 
     set_encryption(manager, "off");
