@@ -186,6 +186,12 @@ async fn check(kind: FirewallKind, clients: &Clients, containers: &Path) {
         assert_eq!(clients.by_published_port(service, count), twice, "{kind}: {}", service.name);
     }
 
+    // With a shared counter, a client that takes turns would reach one endpoint of each service.
+    let turns = sample[..ENDPOINTS as usize].iter().cycle().take(ENDPOINTS.pow(2) as usize);
+    let reached: BTreeMap<Ipv4Addr, usize> =
+        turns.flat_map(|id| clients.by_vip(&desired.services[id], 1)).collect();
+    assert_eq!(reached.len(), ENDPOINTS.pow(2) as usize, "{kind}: {reached:?}");
+
     let service = &desired.services[&sample[sample.len() / 2]];
     let by_address = clients.by_vip(service, CONNECTIONS);
     assert_balanced(&format!("{kind}, by VIP"), &by_address, &addresses(service));
