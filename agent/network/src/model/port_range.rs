@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use serde::{Deserialize, Serialize};
+
 use crate::model::desired::PublishedPort;
 
 /// Size of the largest range for which the proxy holds a socket per port.
@@ -18,7 +20,7 @@ pub struct PortSpan {
 }
 
 /// One port or several consecutive ports. Displayed as `80` or `8000-8010`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct PortRange {
     pub(crate) first: u16,
     pub(crate) last: u16,
