@@ -25,8 +25,8 @@ impl Groups {
         count: impl Fn(&NodeLoad) -> usize,
     ) -> Self {
         let mut groups = Self { levels, counts: BTreeMap::new() };
-        for load in loads.iter() {
-            groups.add(load, count(load));
+        if !groups.levels.is_empty() {
+            loads.iter().for_each(|load| groups.add(load, count(load)));
         }
         groups
     }

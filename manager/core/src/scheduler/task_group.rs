@@ -183,10 +183,7 @@ impl TaskGroup {
         let mut tree = match self.tree.take() {
             Some(tree) => tree,
             None => {
-                let fit = loads.iter().enumerate();
-                let fit =
-                    fit.filter(|(_, load)| filter::rejection(self, task, load, None).is_none());
-                let ranked = fit.map(|(index, load)| (self.rank(load, now), index)).collect();
+                let ranked = loads.iter().map(|load| self.best_rank(load, now)).zip(0..).collect();
                 Tree::new(&self.groups, ranked, loads)
             }
         };
@@ -340,6 +337,15 @@ impl TaskGroup {
             Some((_, index)) => Ok(index),
             None => Err(self.explain(refusals, store)),
         }
+    }
+
+    /// Returns a lower bound of the node's rank that is cheap to compute. The tree filters and ranks
+    /// only the nodes that reach its top.
+    fn best_rank(&self, load: &NodeLoad, now: SystemTime) -> Rank {
+        if self.packs || !self.affinities.is_empty() || self.departing.contains_key(&load.node.id) {
+            return self.rank(load, now);
+        }
+        (false, false, 0, 0, load.tasks as u64, load.node.id)
     }
 
     fn rank(&self, load: &NodeLoad, now: SystemTime) -> Rank {
