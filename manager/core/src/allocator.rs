@@ -109,8 +109,7 @@ impl Allocator {
     }
 
     fn allocate_networks(&self, view: &mut Store, context: &Context<'_>, changes: &mut Changes) {
-        let unallocated: Vec<Arc<Network>> =
-            view.networks().filter(|network| network.subnet.is_none()).cloned().collect();
+        let unallocated: Vec<Arc<Network>> = view.unallocated_networks().cloned().collect();
         for network in unallocated {
             let Ok(allocated) = subnet::choose(view, &network.spec) else { continue };
             stage_update(view, allocated.apply_to((*network).clone()), context, changes);

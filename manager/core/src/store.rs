@@ -448,7 +448,7 @@ impl Store {
             None => {}
         }
         let new = Self::seal(index, old.as_ref(), object);
-        if let Some(Object::Task(old)) = &old {
+        if let Some(old) = &old {
             self.indexes.remove(old);
         }
         self.insert(new.clone());
@@ -501,9 +501,10 @@ impl Store {
         if new == *old {
             return None;
         }
-        let new = Arc::new(new);
-        self.tables.nodes.insert(id, new.clone());
-        Some(Event::Put { old: Some(Object::Node(old)), new: Object::Node(new) })
+        let (old, new) = (Object::Node(old), Object::Node(Arc::new(new)));
+        self.indexes.remove(&old);
+        self.insert(new.clone());
+        Some(Event::Put { old: Some(old), new })
     }
 
     fn report(&mut self, id: TaskId, status: TaskStatus) -> Option<Event> {
@@ -513,10 +514,11 @@ impl Store {
         }
         let new = Arc::new(Task { status, ..(*old).clone() });
         // Fast path: most reports change no indexed field.
-        if old.node.is_some() && !new.state().is_terminal() {
+        if old.node.is_some() && !new.state().is_terminal() && old.status.ports == new.status.ports
+        {
             self.tables.tasks.insert(id, new.clone());
         } else {
-            self.indexes.remove(&old);
+            self.indexes.remove(&Object::Task(old.clone()));
             self.insert(Object::Task(new.clone()));
         }
         Some(Event::Put { old: Some(Object::Task(old)), new: Object::Task(new) })
@@ -541,15 +543,13 @@ impl Store {
     fn insert(&mut self, mut object: Object) {
         if let Object::Task(task) = &mut object {
             self.share(task);
-            self.indexes.insert(task);
         }
+        self.indexes.insert(&object);
         self.tables.insert(object);
     }
 
     fn remove(&mut self, object: &Object) {
-        if let Object::Task(task) = object {
-            self.indexes.remove(task);
-        }
+        self.indexes.remove(object);
         self.tables.remove(object.key());
     }
 

@@ -63,8 +63,7 @@ impl Loop for LivenessLoop {
             tracing::warn!(target: LOG_TARGET, ?nodes, "nodes are down");
         }
         // These nodes reconnected while they were being marked down.
-        let down = store.nodes().filter(|node| node.status.state() == NodeState::Down);
-        let back = down.map(|node| node.id).filter(|id| liveness.lock().is_accepted(*id));
+        let back = store.down_nodes().filter(|id| liveness.lock().is_accepted(*id));
         let back: Vec<NodeId> = back.collect();
         // A status is written without a version check, so it must not predate a registration that
         // has committed during this step.

@@ -56,7 +56,7 @@ struct NodeAssignedPorts<'a>(Vec<(&'a str, &'a PortSpec)>);
 
 impl<'a> NodeAssignedPorts<'a> {
     fn from_store(store: &'a Store) -> Self {
-        let tasks = store.tasks().filter(|task| task.holds_resources());
+        let tasks = store.tasks_with_assigned_ports().filter(|task| task.holds_resources());
         let picked = tasks
             .flat_map(|task| task.status.ports.iter().map(move |port| (&*task.service_name, port)));
         Self(picked.collect())

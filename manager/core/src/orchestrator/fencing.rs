@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::NodeId;
-use shoal_proto::v1::NodeState;
 
 use crate::settings::Settings;
 use crate::store::{Store, Task};
@@ -39,13 +38,8 @@ impl Fences {
     /// Records which nodes are down. `uptime` must come from a monotonic clock.
     pub(super) fn observe(&mut self, store: &Store, uptime: Duration) {
         self.uptime = uptime;
-        let is_down = |id: &NodeId| {
-            store.node(*id).is_some_and(|node| node.status.state() == NodeState::Down)
-        };
-        self.down_since.retain(|id, _| is_down(id));
-        for node in store.nodes().filter(|node| is_down(&node.id)) {
-            self.down_since.entry(node.id).or_insert(uptime);
-        }
+        let since = |id| (id, self.down_since.get(&id).copied().unwrap_or(uptime));
+        self.down_since = store.down_nodes().map(since).collect();
     }
 
     pub(super) fn lost(&self, store: &Store, task: &Task, now: SystemTime) -> Lost {

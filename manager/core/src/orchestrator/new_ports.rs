@@ -44,7 +44,7 @@ pub(super) fn conflicts<'a>(
             && conflict.affects(&id, ports)
             && ports.iter().any(|port| conflict.is_for(port) && counts(port))
     };
-    let nodes = store.nodes().filter(|node| {
+    let nodes = store.nodes_with_port_conflicts().filter(|node| {
         node.status.state() == NodeState::Ready
             && node.spec.availability() != NodeAvailability::Drain
     });

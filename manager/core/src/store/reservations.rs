@@ -242,7 +242,8 @@ impl Store {
         };
         let has_run = |task: &Arc<Task>| task.had_container() || task.state() == TaskState::Running;
         let id = service.id.to_string();
-        let mut conflicts = self.nodes().flat_map(|node| &node.status.port_conflicts);
+        let mut conflicts =
+            self.nodes_with_port_conflicts().flat_map(|node| &node.status.port_conflicts);
         (tasks().any(is_refused) && !tasks().any(has_run))
             || (port.mode() == PublishMode::Ingress
                 && conflicts.any(|one| !one.loopback && one.service_id == id && one.is_for(port)))
