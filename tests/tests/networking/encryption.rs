@@ -29,7 +29,7 @@ fn expect_tuned(agent: &Agent) {
         let text = agent.host.run("unshare", &["-m", "sh", "-c", script]);
         text.lines().map(|line| line.parse().unwrap()).collect()
     };
-    until("wireguard-go is tuned", settings, |now| matches!(now[..], [1.., 2_000_000..]));
+    until("wireguard-go is tuned", settings, |now| matches!(now[..], [(1..), (2_000_000..)]));
 }
 
 #[test]
