@@ -81,13 +81,17 @@ async fn start(states: &mut RandomStates) -> Option<Nft> {
     Some(nft)
 }
 
-/// Lists the sets and chains of both families' tables.
+/// Lists the chains and set elements of both families' tables.
 async fn objects(table: &str) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for family in ["ip", "ip6"] {
         let listing = run(&["list", "table", family, table], "").await.unwrap();
-        let objects = listing.split_once('\n').unwrap().1.split("\n\t}\n");
-        all.extend(objects.map(|object| format!("{family} {}", object.trim())));
+        for object in listing.split_once('\n').unwrap().1.split("\n\t}\n") {
+            // Some sets list their elements in the order of insertion.
+            let (head, elements) = object.split_once("elements = {").unwrap_or((object, ""));
+            let elements = elements.trim_end_matches('}').split(',');
+            all.extend(elements.map(|one| format!("{family} {} {}", head.trim(), one.trim())));
+        }
     }
     all
 }
