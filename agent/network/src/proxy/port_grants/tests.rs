@@ -52,6 +52,11 @@ fn port(state: &mut u64) -> PublishedPort {
     }
 }
 
+/// Standalone containers have only host-mode ports.
+fn container_port(state: &mut u64) -> PublishedPort {
+    PublishedPort { mode: PortMode::Host, ..port(state) }
+}
+
 fn endpoint(state: &mut u64) -> Endpoint {
     let host = pick(state, &[0, 1, 2, 3]);
     Endpoint {
@@ -76,7 +81,7 @@ fn change(state: &mut u64, proxy: &mut Proxy, desired: &mut Desired, host: &mut 
         (4, _) => *host = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port(state).published)).ok(),
         (kind, _) => desired.insert_service(Service {
             id,
-            ports: some(state, 2, port),
+            ports: some(state, 2, if kind == 5 { container_port } else { port }),
             port_holder: (kind == 5).then_some(container),
             endpoints: some(state, 2, endpoint),
             ..Service::default()
