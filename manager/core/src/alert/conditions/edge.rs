@@ -11,8 +11,9 @@ impl Scan<'_> {
     /// because no other node takes over.
     pub(super) fn edge_nodes(&mut self) {
         let store = self.store;
-        let Some(edge) = edge::summary(store).filter(|edge| edge.ready == 0) else { return };
-        if !store.services().any(|service| service.is_published() && !service.is_stopped()) {
+        if edge::summary(store).is_none_or(|edge| edge.ready > 0)
+            || !store.services().any(|service| service.is_published() && !service.is_stopped())
+        {
             return;
         }
         let sender = Sender::from_store(store);
