@@ -1,7 +1,13 @@
-//! The ingress availability test with more updates.
+//! The ingress availability test with more updates, and with private nodes.
 
 #[test]
 #[ignore = "make acceptance"]
 fn no_request_fails_during_ten_updates() {
-    crate::ingress::availability::update_and_restart(10);
+    crate::ingress::availability::update_and_restart(10, false);
+}
+
+#[test]
+#[ignore = "make acceptance"]
+fn no_request_to_private_nodes_fails() {
+    crate::ingress::availability::update_and_restart(2, true);
 }

@@ -74,6 +74,9 @@ fn all_nodes_serve_one_certificate_that_is_renewed_after_a_leader_failure() {
     let record = json!({"host": "shop.example.com", "addresses": [agent.host.address()]});
     local.expect(&format!("-d {record} http://dns:8055/add-a"), "200 OK");
 
+    // The leader orders the first certificate while it is a private node.
+    let id = agent.must(&["node", "inspect", "--format", "{{.ID}}", "self"]);
+    agent.must(&["cluster", "update", "--edge-nodes", &format!("node.id=={}", id.trim())]);
     use_directory(14000);
     agent.import_packed("python");
     deploy(agent, "shop", STACK);
@@ -85,6 +88,8 @@ fn all_nodes_serve_one_certificate_that_is_renewed_after_a_leader_failure() {
     agent.must(&["ingress", "update", "--acme-email", "ops@example.com"]);
     let listed = until_listed(agent, "typo.example.com: the ACME server reports");
     assert!(listed.contains("check that all DNS records"), "{listed}");
+    Curl { from: &outside, to: &agent.host, ca: &root }.expect("https://shop.example.com/", "8000");
+    agent.must(&["cluster", "update", "--edge-nodes", "all"]);
     for node in &cluster.managers {
         let curl = Curl { from: &outside, to: &node.host, ca: &root };
         curl.expect("https://shop.example.com/", "port 8000: get / ");

@@ -33,11 +33,12 @@ services:
 
 #[test]
 fn connections_survive_updates_and_agent_restarts() {
-    update_and_restart(2);
+    update_and_restart(2, false);
 }
 
-/// Runs `updates` rolling updates, then restarts every agent.
-pub(crate) fn update_and_restart(updates: u32) {
+/// Runs `updates` rolling updates, then restarts every agent. With `has_private_nodes`, clients use
+/// one edge node that runs no tasks.
+pub(crate) fn update_and_restart(updates: u32, has_private_nodes: bool) {
     let _turn = serial_guard();
     if cannot_run() {
         return;
@@ -45,12 +46,16 @@ pub(crate) fn update_and_restart(updates: u32) {
     let mut cluster = TestCluster::start_with(3, 0, &["--election-timeout", "3s"]);
     let (outside, first) = (cluster.switch.host(50), &cluster.managers[0]);
     first.must(&["cluster", "update", "--node-down-after", "10m"]);
+    if has_private_nodes {
+        first.must(&["node", "update", "--availability=drain", "--label-add=edge=true", "m2"]);
+        first.must(&["cluster", "update", "--edge-nodes", "node.labels.edge==true"]);
+    }
     first.import_packed("python");
     deploy(first, "shop", &stack(0));
     let ca = internal_ca(first);
     let mut client = outside.command("python3");
     client.args(["-c", include_str!("client.py"), &ca]);
-    for agent in &cluster.managers {
+    for agent in &cluster.managers[if has_private_nodes { 1..2 } else { 0..3 }] {
         client.arg(agent.host.address());
         for path in ["", "api", "chat"] {
             let curl = Curl { from: &outside, to: &agent.host, ca: &ca };
