@@ -231,6 +231,11 @@ impl FlowCleaner {
         }
     }
 
+    /// Returns whether the flows of the previous owner of `address` still have to be deleted.
+    pub(crate) fn is_pending(&self, address: IpAddr) -> bool {
+        self.state().exited.contains(&address)
+    }
+
     /// Enables cleanup, once all existing containers are known.
     pub(crate) fn enable(&self) {
         self.state().is_recovered = true;

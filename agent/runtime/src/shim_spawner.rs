@@ -44,11 +44,11 @@ impl Spawner {
     /// Calls `on_network` if the shim sends a new network namespace meanwhile.
     pub(crate) fn run(
         &self,
+        mut shim: UnixStream,
         settings: &Settings,
         joined: &SharedNamespaces,
         on_network: impl FnOnce(NamespaceFile),
     ) -> Result<u32, RuntimeError> {
-        let mut shim = self.fork()?;
         let request = shim_protocol::frame(shim_protocol::OK, &settings.encode());
         if shim.write_all(&request).and_then(|()| joined.send(&shim)).is_err() {
             // The response may explain the failure. A shim exits if its settings are incomplete.
@@ -65,8 +65,8 @@ impl Spawner {
         }
     }
 
-    /// Requests a new shim and returns the connection to it.
-    fn fork(&self) -> Result<UnixStream, RuntimeError> {
+    /// Requests a new shim and returns the connection to it. An unused shim exits when it is closed.
+    pub(crate) fn fork(&self) -> Result<UnixStream, RuntimeError> {
         let (own, shim) = socket_pair()?;
         let request =
             |server: &UnixStream| sys::send_descriptor(server, shim_protocol::OK, shim.as_fd());

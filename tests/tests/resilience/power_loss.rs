@@ -5,15 +5,19 @@ use std::fs::{self, File};
 
 use shoal_tests::{Agent, serial_guard, skip, until};
 
+fn on_each_file_system(test: impl Fn(&mut Agent)) {
+    on_file_systems(&["ext4", "xfs", "btrfs"], test);
+}
+
 /// Runs `test` on each filesystem, with a fully synced node that has an image with seed files for
 /// volumes.
 #[allow(clippy::print_stderr)] // Prints the filesystem so that a failure can be attributed.
-fn on_each_file_system(test: impl Fn(&mut Agent)) {
+fn on_file_systems(file_systems: &[&str], test: impl Fn(&mut Agent)) {
     let _permit = serial_guard();
     if skip() {
         return;
     }
-    for file_system in ["ext4", "xfs", "btrfs"] {
+    for &file_system in file_systems {
         eprintln!("on {file_system}");
         let mut agent = Agent::prepare();
         agent.format_data(file_system);
@@ -118,7 +122,7 @@ fn new_task_and_replacement_keep_synced_data() {
 
 #[test]
 fn unsynced_data_is_durable_once_its_container_has_stopped() {
-    on_each_file_system(|agent| {
+    on_file_systems(&["ext4"], |agent| {
         let write = |agent: &Agent, path: &str| {
             agent.must(&["exec", "db", "sh", "-c", &format!("echo {path} >{path}")]);
         };

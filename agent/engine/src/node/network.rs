@@ -111,11 +111,18 @@ impl NodeNetwork {
     }
 
     /// Returns an unused address on the node-local network, or `None` if it is exhausted.
-    pub(crate) fn free_address(&self, used: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        self.network
-            .subnet
-            .hosts()
-            .find(|address| *address != self.network.gateway && !used.contains(address))
+    ///
+    /// A short-lived container avoids addresses that were just released, which would delay its start.
+    /// Others get the lowest address, so that a restarted container usually keeps its own.
+    pub(crate) fn free_address(
+        &self,
+        used: &BTreeSet<Ipv4Addr>,
+        is_short_lived: bool,
+    ) -> Option<Ipv4Addr> {
+        let hosts = self.network.subnet.hosts();
+        let mut free = hosts.filter(|one| *one != self.network.gateway && !used.contains(one));
+        let is_preferred = |one: &Ipv4Addr| !is_short_lived || !self.engine.awaits_cleanup(*one);
+        free.clone().find(is_preferred).or_else(|| free.next())
     }
 
     pub(crate) async fn set_cluster(

@@ -288,6 +288,7 @@ impl StandaloneContainers {
         let used: BTreeSet<Ipv4Addr> =
             used.chain(lock(&self.shared.leased).values().copied()).collect();
         let own = lock(&container.record).address.parse::<Ipv4Addr>().ok();
+        let is_short_lived = lock(&container.record).config().auto_remove;
         let fabric = &self.node().fabric;
         let subnet = fabric.network().subnet;
         let address = match wanted.parse::<Ipv4Addr>() {
@@ -313,7 +314,7 @@ impl StandaloneContainers {
             }
             Err(_) => match own {
                 Some(own) => own,
-                None => fabric.free_address(&used).ok_or_else(|| {
+                None => fabric.free_address(&used, is_short_lived).ok_or_else(|| {
                     StandaloneError::Failed(format!(
                         "no free addresses in the default bridge network {subnet}"
                     ))
@@ -336,7 +337,7 @@ impl StandaloneContainers {
             let own = list.values().filter_map(|one| lock(&one.record).address.parse().ok());
             let used: BTreeSet<Ipv4Addr> = own.chain(leased.values().copied()).collect();
             let fabric = &self.node().fabric;
-            let address = fabric.free_address(&used).ok_or_else(|| {
+            let address = fabric.free_address(&used, true).ok_or_else(|| {
                 let subnet = fabric.network().subnet;
                 StandaloneError::Failed(format!(
                     "no free addresses in the default bridge network {subnet}"

@@ -415,6 +415,12 @@ impl Engine {
         self.update_dns_client(container).await
     }
 
+    /// Returns whether assigning `address` would first wait for a scan of the conntrack table.
+    #[must_use]
+    pub fn awaits_cleanup(&self, address: Ipv4Addr) -> bool {
+        self.shared.flows.is_pending(address.into())
+    }
+
     /// Waits for a pending deletion of the container's interfaces, whose names will be reused.
     async fn wait_for_detach(&self, container: &str) {
         let work = self.shared.detaching.lock().await.remove(container);

@@ -76,6 +76,8 @@ impl Runtime {
         request: CreateRequest,
         on_network: impl FnOnce(NamespaceFile),
     ) -> Result<Created, RuntimeError> {
+        // The shim starts while the cgroups are created.
+        let shim = self.shared.spawner.fork()?;
         let rootfs = dir.join("rootfs");
         fs::create_dir(&rootfs).map_err(RuntimeError::io("create", &rootfs))?;
         let limits = request.spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
@@ -96,7 +98,7 @@ impl Runtime {
         })?;
         fs::write(&path, text).map_err(RuntimeError::io("write", &path))?;
         self.drain_copies(&settings.layer)?;
-        let pid = self.shared.spawner.run(&settings, &joined, on_network)?;
+        let pid = self.shared.spawner.run(shim, &settings, &joined, on_network)?;
         Ok(Created { pid, netns: self.namespace(id, "net")? })
     }
 
