@@ -49,10 +49,12 @@ pub fn record_edits(
     changes: &mut Changes,
 ) {
     let (mut edited, mut deployed) = (BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
     for change in changes.as_slice() {
         match change {
             Change::Put { object: Object::Service(new), .. } => {
                 let old = store.service(new.id).map(|old| (&old.spec, old.removing));
+                names.insert(new.spec.name.clone());
                 edited.extend(new.stack.filter(|_| old != Some((&new.spec, new.removing))));
             }
             Change::Put { object: Object::StackRevision(new), .. } => {
@@ -68,7 +70,15 @@ pub fn record_edits(
     let Ok(next) = applied(store, changes) else { return };
     for id in edited.difference(&deployed) {
         let Some(last) = store.stack_revisions(*id).next_back() else { continue };
-        let [before, after] = [store, &next].map(|one| snapshot::take(one, &last.snapshot.name));
+        // Scaling one service should not copy and compare all others.
+        names.extend(last.edits.entries.iter().map(|edit| edit.name.clone()));
+        let only_services = last.edits.entries.iter().all(|edit| edit.kind == "service");
+        let [before, after] = [store, &next].map(|one| match one.stack(*id) {
+            Some(stack) if only_services => {
+                snapshot::excerpt(one, stack, |name| names.contains(name))
+            }
+            _ => snapshot::take(one, &last.snapshot.name),
+        });
         let mut new = edits_between(&before, &after, author, false);
         new.retain(|edit| edit.kind == "service" && !is_secret_version(&edit.path));
         let entries = merge(in_effect(last.edits.entries.clone(), &before), new);

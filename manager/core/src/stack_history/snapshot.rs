@@ -9,20 +9,28 @@ use super::diff;
 use crate::network_change;
 use crate::revision::{replicas, set_replicas};
 use crate::secrets_configs::references_mut;
-use crate::store::Store;
+use crate::store::{Stack, Store};
 
 /// Returns the snapshot of the named stack, which is empty if the stack does not exist.
 ///
 /// Networks are keyed by name. Payloads are keyed by version ID, newest first, and have no data.
 pub(super) fn take(store: &Store, name: &str) -> StackSpec {
     let Some(stack) = store.stack_by_name(name) else { return StackSpec::default() };
+    let StackSpec { services, networks, payloads, .. } = excerpt(store, stack, |_| true);
+    StackSpec { services, networks, payloads, ..(*stack.spec).clone() }
+}
+
+/// Returns a part of a snapshot: the services whose full names `is_wanted` accepts, with their
+/// networks and payloads.
+pub(super) fn excerpt(store: &Store, stack: &Stack, is_wanted: impl Fn(&str) -> bool) -> StackSpec {
     let declared = stack.spec.payloads.iter().filter_map(|payload| payload.spec.as_ref());
     // Project files of several stacks can have the same name, so they are found by reference.
     let declared = declared.filter(|spec| spec.kind() != PayloadKind::Files);
     let mut payloads: Vec<_> =
         declared.filter_map(|spec| store.newest_payload(spec.kind(), &spec.name)).collect();
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
-    for service in store.stack_services(stack.id).filter(|service| !service.removing) {
+    let wanted = store.stack_services(stack.id).filter(|service| is_wanted(&service.spec.name));
+    for service in wanted.filter(|service| !service.removing) {
         let mut spec = (*service.spec).clone();
         for attached in spec.task.iter_mut().flat_map(|task| &mut task.networks) {
             if let Some(network) = attached.network_id.parse().ok().and_then(|id| store.network(id))
@@ -57,7 +65,7 @@ pub(super) fn take(store: &Store, name: &str) -> StackSpec {
         services,
         networks: networks.collect(),
         payloads: payloads.collect(),
-        ..(*stack.spec).clone()
+        ..StackSpec::default()
     }
 }
 
