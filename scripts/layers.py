@@ -29,7 +29,7 @@ LAYERS = {
     " < container < task < standalone < helper < build backup check volume_steps < ops < grpc",
     "agent/image/src": "concurrency < oci < progress layer registry error < store < peers < signature"
     " < archive < local_images < transfer < build",
-    "agent/network/src": "model < error < kernel < endpoint < overlay tunnel < firewall"
+    "agent/network/src": "model < error journal < kernel < endpoint < overlay tunnel < firewall"
     " < conntrack_cleanup < proxy < engine",
 }
 # The crates in these directories may use only the shared crates under agent/.

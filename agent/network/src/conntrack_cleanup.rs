@@ -24,6 +24,7 @@ mod sockets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,7 @@ use tokio::sync::Notify;
 
 use self::census::Census;
 pub(crate) use self::destinations::{DestinationIndex, Destinations};
+use crate::journal::Journal;
 use crate::kernel::conntrack::{Conntrack, Flow, FlowFilter, FlowKey, TableUsage};
 use crate::model::collections::only_in;
 use crate::model::conntrack_marks::{MARK, MARK_MASK};
@@ -109,6 +111,8 @@ struct State {
     /// Addresses of exited containers whose flows are awaiting cleanup. They may already have been
     /// reassigned.
     exited: BTreeSet<IpAddr>,
+    /// The saved copy of `exited`. The flows outlive the agent.
+    saved_exits: Option<Journal<IpAddr>>,
     /// (port, endpoint) pairs awaiting cleanup, where the endpoint remains but the port is no
     /// longer published to it.
     unpublished: BTreeSet<(PortRange, IpAddr)>,
@@ -125,6 +129,12 @@ struct State {
 }
 
 impl State {
+    fn save_exits(&mut self) {
+        if let Some(saved) = &mut self.saved_exits {
+            saved.set(self.exited.iter().copied().collect());
+        }
+    }
+
     /// Returns the time until which the pending cleanup may wait, or `None` if it is urgent.
     fn deadline(&self) -> Option<Instant> {
         let ScanScope::Addresses(addresses) = &self.scan else { return None };
@@ -165,6 +175,14 @@ impl State {
 }
 
 impl FlowCleaner {
+    /// Creates a cleaner that also finishes the cleanups that a previous run has left in `file`.
+    pub(crate) fn open(file: PathBuf) -> Self {
+        let (cleaner, saved) = (Self::default(), Journal::<IpAddr>::open(file));
+        cleaner.state().exited = saved.get().iter().copied().collect();
+        cleaner.state().saved_exits = Some(saved);
+        cleaner
+    }
+
     /// Deletes stale flows whenever a change may have caused some. Never returns.
     pub(crate) async fn run(self) {
         loop {
@@ -199,6 +217,7 @@ impl FlowCleaner {
         state.unpublished.retain(|mapping| !state.destinations.streams.contains(mapping));
         state.unpublished.extend(state.destinations.unpublished_since(&before));
         state.exited.extend(state.destinations.exited_since(&before));
+        state.save_exits();
         state.is_urgent |= !state.unpublished.is_empty()
             || only_in(&before.udp_mappings, &state.destinations.udp_mappings).next().is_some();
         if let ScanScope::Addresses(destinations) = &mut lost {
@@ -215,7 +234,9 @@ impl FlowCleaner {
 
     /// Marks addresses whose containers exited without this appearing in a desired state.
     pub(crate) fn mark_exited(&self, addresses: BTreeSet<IpAddr>) {
-        self.state().exited.extend(addresses);
+        let mut state = self.state();
+        state.exited.extend(addresses);
+        state.save_exits();
     }
 
     /// Schedules cleanup for detached addresses that are not in the desired state. They may have
@@ -227,6 +248,7 @@ impl FlowCleaner {
             addresses.filter(|one| *is_recovered && !destinations.containers.contains(*one)),
         );
         if !exited.is_empty() {
+            state.save_exits();
             self.shared.wake.notify_one();
         }
     }
@@ -373,7 +395,9 @@ impl FlowCleaner {
             Ok(count)
         });
         // Do not retry after a failure, because the addresses may have new owners by then.
-        self.state().exited.retain(|address| !exited.contains(address));
+        let mut state = self.state();
+        state.exited.retain(|address| !exited.contains(address));
+        state.save_exits();
         deleted
     }
 

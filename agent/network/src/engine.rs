@@ -9,7 +9,6 @@ mod encryption;
 mod guard;
 mod host_addresses;
 mod host_firewall;
-mod journal;
 mod observed_state;
 mod persisted_state;
 mod port_conflicts;
@@ -267,7 +266,7 @@ impl Engine {
             host_mtu: OnceCell::new(),
             is_encrypted: AtomicBool::new(false),
             encryption: watch::Sender::default(),
-            flows: FlowCleaner::default(),
+            flows: FlowCleaner::open(config.state_dir.join("exited")),
             host_addresses: watch::Sender::default(),
             port_conflicts: watch::Sender::default(),
             peers,

@@ -10,6 +10,7 @@ mod endpoint;
 mod engine;
 mod error;
 mod firewall;
+mod journal;
 mod kernel;
 mod model;
 mod overlay;

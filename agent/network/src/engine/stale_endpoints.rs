@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::journal::Journal;
 use super::persisted_state::Persisted;
+use crate::journal::Journal;
 use crate::model::collections::{CountedSet, OrdMap, OrdSet, entry_changes, set_changes};
 use crate::model::desired::{Desired, Exposure, Service};
 

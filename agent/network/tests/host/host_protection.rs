@@ -365,6 +365,31 @@ pub(crate) fn detach_flushes_late_flows() {
     });
 }
 
+pub(crate) fn pending_cleanup_survives_a_restart() {
+    let _outside = neighbour("up0", "192.0.2");
+    let dir = tempfile::tempdir().unwrap();
+    let has_flow = || {
+        let flows = fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap();
+        flows.contains(&format!("src={ADDRESS} dst={PEER} "))
+    };
+    // The cleanup stays pending, because this engine never finishes its recovery.
+    fixture::block_on(async {
+        let (engine, container) = with_container(FirewallKind::Nftables, dir.path()).await;
+        assert!(reaches(&container, "192.0.2.2"));
+        engine.apply(&Desired { containers: Vec::new(), ..desired() }).await.unwrap();
+    });
+    assert!(has_flow());
+    fixture::block_on(async {
+        let engine = fixture::engine(FirewallKind::Nftables, dir.path()).await;
+        let mut desired = desired();
+        "next".clone_into(&mut desired.containers[0].id);
+        engine.apply(&desired).await.unwrap();
+        assert!(!has_flow());
+        engine.detach("one").await.unwrap();
+        engine.remove_all().await.unwrap();
+    });
+}
+
 pub(crate) fn restart_flushes_flows_of_removed_container() {
     let _outside = neighbour("up0", "192.0.2");
     let dir = tempfile::tempdir().unwrap();

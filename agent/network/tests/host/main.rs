@@ -70,6 +70,7 @@ const TESTS: &[(&str, fn())] = named![
     icmp6::drops_link_local_and_forged_icmpv6,
     host_protection::proxy_only_port_rejects_other_networks,
     host_protection::unresponsive_node_cannot_reach_reassigned_address,
+    host_protection::pending_cleanup_survives_a_restart,
     host_protection::restart_flushes_flows_of_removed_container,
     host_protection::detach_flushes_late_flows,
     port_shadowing::host_flow_is_not_remapped_to_published_port,

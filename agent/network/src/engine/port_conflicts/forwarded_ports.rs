@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::engine::journal::Journal;
+use crate::journal::Journal;
 use crate::model::collections::OrdSet;
 use crate::model::desired::{HostPorts, Protocol, PublishedPort};
 use crate::model::port_range::PortRange;

@@ -13,7 +13,7 @@ use crate::model::collections::{OrdSet, set_changes};
 /// The file is rewritten once it has this many lines more than twice the number of items.
 const SPARE_LINES: usize = 1024;
 
-pub(super) struct Journal<T> {
+pub(crate) struct Journal<T> {
     file: PathBuf,
     items: OrdSet<T>,
     /// Number of lines in the file. `None` if it may be incomplete and must be rewritten.
@@ -22,7 +22,7 @@ pub(super) struct Journal<T> {
 
 impl<T: Ord + Clone + Serialize + DeserializeOwned> Journal<T> {
     /// Loads the set from `file`, if that exists. Invalid lines are ignored.
-    pub(super) fn open(file: PathBuf) -> Self {
+    pub(crate) fn open(file: PathBuf) -> Self {
         let mut items = OrdSet::new();
         for line in fs::read(&file).unwrap_or_default().split(|byte| *byte == b'\n') {
             match serde_json::from_slice::<(T, bool)>(line) {
@@ -34,12 +34,12 @@ impl<T: Ord + Clone + Serialize + DeserializeOwned> Journal<T> {
         Self { file, items, lines: None }
     }
 
-    pub(super) fn get(&self) -> &OrdSet<T> {
+    pub(crate) fn get(&self) -> &OrdSet<T> {
         &self.items
     }
 
     /// Sets and saves the items. They change in memory even if saving fails.
-    pub(super) fn set(&mut self, items: OrdSet<T>) {
+    pub(crate) fn set(&mut self, items: OrdSet<T>) {
         let before = std::mem::replace(&mut self.items, items);
         if before != self.items
             && let Err(error) = self.save(&before)
