@@ -366,7 +366,7 @@ impl Engine {
                 }
             }
             // Remove the file last, so that a restarted agent can finish the cleanup.
-            if let Err(error) = fs::remove_file(&path) {
+            if let Err(error) = shoal_files::reclaim::file(&path, || fs::remove_file(&path)) {
                 tracing::warn!(container.id = id, %error, "cannot remove the interface state file");
             }
         });
