@@ -106,6 +106,19 @@ fn new_container_keeps_synced_data() {
 }
 
 #[test]
+fn service_of_a_new_task_is_saved_for_a_start_without_managers() {
+    on_file_systems(&["xfs"], |agent| {
+        let create = "service create --name ledger --mount type=volume,target=/data \
+                      --stop-grace-period 0s --no-resolve-image busybox sleep 600";
+        agent.must(&create.split(' ').collect::<Vec<_>>());
+        agent.power_off();
+        let catalog = fs::read(agent.dir().join("data/agent/catalog")).unwrap_or_default();
+        assert!(String::from_utf8_lossy(&catalog).contains("ledger"));
+        agent.restart();
+    });
+}
+
+#[test]
 fn new_task_and_replacement_keep_synced_data() {
     on_each_file_system(|agent| {
         let create = ["service", "create", "--name=db", "--restart-delay=0s"];

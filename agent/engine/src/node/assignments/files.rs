@@ -50,9 +50,9 @@ impl AssignmentFiles {
         Some(assigned)
     }
 
-    /// Makes the saved tasks, peers and networks survive a power failure.
+    /// Makes both files survive a power failure.
     pub(crate) fn sync(files: &StateFiles) -> io::Result<()> {
-        files.sync(OWN_WORK)
+        files.sync(OWN_WORK).and(files.sync(CATALOG))
     }
 
     /// Writes what has changed since the last successful call.
