@@ -301,6 +301,7 @@ async fn run_session(
                         backoff.reset();
                         managers.set_removed(false);
                         update_membership(managers, dir, node, welcome.membership);
+                        managers.try_last(&contact.address);
                         if let Some(period) = &welcome.heartbeat_period {
                             heartbeat = tokio::time::interval(std_duration(period).max(Duration::from_millis(100)));
                             heartbeat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

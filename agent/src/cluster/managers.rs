@@ -192,6 +192,13 @@ impl Managers {
         (!all.is_empty()).then(|| all[index % all.len()].clone())
     }
 
+    /// Moves `leader` to the end of the round, because most sessions end when their leader fails.
+    pub(crate) fn try_last(&self, leader: &str) {
+        if let Some(index) = self.addresses().iter().position(|address| address == leader) {
+            self.shared.addresses.lock().next_index = index + 1;
+        }
+    }
+
     /// Sets or clears the manager to try next.
     pub(crate) fn redirect(&self, address: Option<String>) {
         self.shared.addresses.lock().redirect = address;
