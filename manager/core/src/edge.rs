@@ -4,6 +4,8 @@
 //! Edge nodes receive the keys of all certificates, so only attributes that an operator controls
 //! can select them.
 
+mod outages;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,6 +14,8 @@ use shoal_proto::v1::{EdgeNodes, NodeState, PublishMode};
 
 use crate::placement::{Constraint, ConstraintError, PlacementRules};
 use crate::store::{Changes, Node, Object, Service, Store, cluster_protocol};
+
+pub(crate) use outages::unserved;
 
 const MAX_CONSTRAINTS: usize = 16;
 const MAX_CONSTRAINT_LEN: usize = 1024;
@@ -51,6 +55,12 @@ pub enum EdgeError {
          node first with \"ctl node update --label-add NAME=VALUE NODE\""
     )]
     NoMatch(String),
+    /// The remaining edge nodes cannot open a port that is served now.
+    #[error(
+        "none of the remaining edge nodes can serve {0}; \"ctl service ps\" and \"ctl ingress ls\" \
+         show why. Free the port there first, or select other nodes"
+    )]
+    Unserved(String),
     /// A change to a node would leave no edge node in its place.
     #[error(
         "node {name} is an edge node and no other is ready, so published ports and routes would \
@@ -141,7 +151,7 @@ pub fn port_warnings<'a>(
 /// # Errors
 ///
 /// Returns an error if a constraint is invalid or unsafe, a node would ignore the setting, or no
-/// ready node matches.
+/// ready node that can serve the ports matches.
 pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeError> {
     if texts.is_empty() {
         return Ok(());
@@ -165,10 +175,20 @@ pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeErro
     if !Feature::EdgeNodes.is_in(cluster_protocol(store)) {
         return Err(EdgeError::Inactive);
     }
-    match matching(store, PlacementRules::from_constraints(texts)).any(|node| is_ready(node)) {
-        true => Ok(()),
-        false => Err(EdgeError::NoMatch(texts.join(" and "))),
+    let selected = || matching(store, PlacementRules::from_constraints(texts));
+    if !selected().any(|node| is_ready(node)) {
+        return Err(EdgeError::NoMatch(texts.join(" and ")));
     }
+    check_ports(store, selected())
+}
+
+/// Checks that the `remaining` nodes serve everything that the present edge nodes serve.
+fn check_ports<'a>(
+    store: &Store,
+    remaining: impl Iterator<Item = &'a Arc<Node>>,
+) -> Result<(), EdgeError> {
+    let mut lost = &unserved(store, remaining) - &unserved(store, nodes(store));
+    lost.pop_first().map_or(Ok(()), |port| Err(EdgeError::Unserved(port)))
 }
 
 /// Checks that another edge node remains if `old` becomes `new` or, without `new`, is removed. The
@@ -182,14 +202,14 @@ pub(crate) fn check_change(
     if !is_limited(store) || !includes(store, old) || new.is_some_and(|new| includes(store, new)) {
         return Ok(());
     }
-    let mut others = nodes(store).filter(|other| other.id != old.id);
-    let other = others.find(|other| is_ready(other) || !is_ready(old));
+    let others = || nodes(store).filter(|other| other.id != old.id);
+    let other = others().find(|other| is_ready(other) || !is_ready(old));
     let other = other.ok_or_else(|| EdgeError::LastNode {
         name: old.spec.name.clone(),
         constraints: constraints(store).join(" and "),
     })?;
     changes.expect(&Object::Node(Arc::clone(other)));
-    Ok(())
+    check_ports(store, others())
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ fn edge_status(error: EdgeError) -> Status {
         }
         EdgeError::OutdatedNodes(_)
         | EdgeError::Inactive
+        | EdgeError::Unserved(_)
         | EdgeError::NoMatch(_)
         | EdgeError::LastNode { .. } => Status::failed_precondition(error.to_string()),
     }

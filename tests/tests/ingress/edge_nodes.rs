@@ -14,6 +14,13 @@ const STACK: &str = "services:
       - {target: 8080, published: 8081, mode: host}
     deploy: {placement: {constraints: [node.role==worker]}}
     x-shoal-ingress: [{host: shop.lan, tls: internal, port: 8080}]
+  name:
+    image: busybox
+    command: nc -ll -p 80 -e hostname
+    hostname: '{{.Node.Hostname}}'
+    stop_grace_period: 0s
+    ports: ['8082:80']
+    deploy: {mode: global}
   counter:
     image: shoal-hello
     command: [/hello, counter]
@@ -64,6 +71,10 @@ fn private_node_is_reached_only_through_edge_nodes() {
         expect_open(worker, 8081);
     };
     expect_roles(manager, worker);
+    // The edge node does not prefer its own task.
+    let read_name = format!("cat </dev/tcp/{}/8082 || true", manager.host.address());
+    let names = || [(); 2].map(|()| outside.run("bash", &["-c", &read_name])).concat();
+    until("both tasks respond", names, |seen| seen.contains("m1") && seen.contains("w1"));
     // A container on the private node calls its own published port at the edge node.
     let own_port = url(manager, 8080);
     manager.must(&["exec", "shop_web.1", "/hello", "check", &own_port]);

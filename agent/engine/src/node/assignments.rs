@@ -82,6 +82,11 @@ impl Assigned {
         self.peers.get(own).is_some_and(|peer| peer.private)
     }
 
+    /// Returns the IDs of the nodes that are not edge nodes.
+    pub(crate) fn private_nodes(&self) -> impl Iterator<Item = &String> {
+        self.peers.iter().filter(|(_, peer)| peer.private).map(|(id, _)| id)
+    }
+
     /// Returns whether a service's `port` applies to the node `own`.
     pub(crate) fn may_open(&self, own: &str, port: &PortSpec) -> bool {
         port.mode() == PublishMode::Host || !self.is_private(own)

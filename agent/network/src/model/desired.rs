@@ -167,6 +167,8 @@ pub struct Service {
     pub unready: Vec<Endpoint>,
     /// Whether all connections from a client go to the same endpoint for as long as it exists.
     pub sticky: bool,
+    /// Whether a task runs on a node that does not open the ingress ports.
+    pub has_private_tasks: bool,
 }
 
 /// The connections to a service that a task may receive.
@@ -390,9 +392,11 @@ impl Service {
 
     /// Returns the network and address of each backend for `port` on this node. Local endpoints are
     /// preferred to save a hop, unless the service is sticky and every node must choose the same
-    /// backend.
+    /// backend, or tasks on private nodes would get no connections.
     pub(crate) fn targets(&self, port: &PublishedPort) -> Vec<(&str, Ipv4Addr)> {
-        let has_local = !self.sticky && self.endpoints.iter().any(|endpoint| endpoint.local);
+        let has_local = !self.sticky
+            && !self.has_private_tasks
+            && self.endpoints.iter().any(|endpoint| endpoint.local);
         let reachable = self
             .endpoints
             .iter()

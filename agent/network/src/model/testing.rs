@@ -199,6 +199,7 @@ impl Random {
                 endpoints: self.some(3, Self::endpoint),
                 unready: self.some(1, Self::endpoint),
                 sticky: self.rarely(),
+                has_private_tasks: self.rarely(),
                 ..Service::default()
             }),
         }

@@ -1,6 +1,6 @@
 //! Tests for the selection of edge nodes and its safeguards.
 
-use shoal_proto::v1::{FormerNode, HostCheck, NodeRole, PortSpec};
+use shoal_proto::v1::{FormerNode, HostCheck, NodeRole, PortConflict, PortSpec};
 
 use super::*;
 use crate::host_firewall::is_blocked_everywhere;
@@ -144,4 +144,20 @@ fn port_on_the_address_of_a_private_node_gets_a_warning() {
         edit(&mut cluster, number, |node| node.status.host_addresses.push(address.clone()));
         assert_eq!(port_warnings(&cluster.store, cluster.store.services()).len(), count);
     }
+}
+
+#[test]
+fn node_whose_port_is_taken_cannot_become_the_only_edge_node() {
+    let (mut cluster, mut web) = (cluster(LABELED, 2), service(1, "web", 1));
+    web.ports.push(port(80));
+    let conflict = PortConflict { port: 80, service_id: web.id.to_string(), ..Default::default() };
+    cluster.put(web);
+    edit(&mut cluster, 2, |node| node.status.port_conflicts.push(conflict.clone()));
+    let error = EdgeError::Unserved("port 80/tcp of web".to_owned());
+    assert_eq!(check(&cluster, &format!("node.id=={}", node(2).id)), Err(error.clone()));
+    assert_eq!(change(&mut cluster, 1, Some(&unlabel())).err(), Some(error.into()));
+
+    edit(&mut cluster, 1, |node| node.status.port_conflicts.push(conflict));
+    assert_eq!(unserved(&cluster.store, nodes(&cluster.store)).len(), 1);
+    assert!(change(&mut cluster, 1, Some(&unlabel())).is_ok(), "the port is already lost");
 }

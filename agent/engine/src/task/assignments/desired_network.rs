@@ -156,6 +156,7 @@ impl Assigned {
             container_addresses: stable_address::named(service, endpoints),
             former_addresses: stable_address::vacant(service, endpoints),
             sticky: service.sticky,
+            has_private_tasks: endpoints.iter().any(|one| self.is_private(&one.node_id)),
         }
     }
 }

@@ -110,7 +110,7 @@ impl NetworkState {
     ) -> BTreeSet<Source> {
         let old = mem::replace(&mut self.assigned, new.clone());
         let mut affected = BTreeSet::new();
-        if nodes != self.nodes || old.is_private(&self.own) != new.is_private(&self.own) {
+        if nodes != self.nodes || old.private_nodes().ne(new.private_nodes()) {
             affected.extend(self.totals.sources().cloned());
             self.nodes = nodes;
         }
