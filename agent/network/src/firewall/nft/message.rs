@@ -35,6 +35,7 @@ pub(super) const GEN_ID: u16 = 1;
 pub(super) const INTERVAL_END: u32 = 1;
 pub(super) const ACCEPT: u32 = 1;
 pub(super) const JUMP: u32 = (-3_i32).cast_unsigned();
+pub(super) const GOTO: u32 = (-4_i32).cast_unsigned();
 pub(super) const RETURN: u32 = (-5_i32).cast_unsigned();
 
 /// A message type.

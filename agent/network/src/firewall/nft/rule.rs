@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::element::{Class, Field};
-use super::message::{ACCEPT, Attributes, RETURN};
+use super::message::{ACCEPT, Attributes, GOTO, RETURN};
 use crate::model::desired::Protocol;
 use crate::model::firewall::Family;
 use crate::model::port_range::PortRange;
@@ -60,6 +60,7 @@ pub(super) enum Term {
     MasqueradeAddress,
     Accept,
     Return,
+    Goto(&'static str),
 }
 
 impl Term {
@@ -84,6 +85,7 @@ impl Term {
             Self::MasqueradeAddress => "masquerade to :udp sport".to_owned(),
             Self::Accept => "accept".to_owned(),
             Self::Return => "return".to_owned(),
+            Self::Goto(chain) => format!("goto {chain}"),
         }
     }
 
@@ -133,8 +135,9 @@ impl Term {
                 load(TRANSPORT_HEADER, 0, 2),
                 numeric("masq", &[NAT_RANGE_PROTO_SPECIFIED, REG_1]),
             ],
-            Self::Accept => vec![verdict(ACCEPT)],
-            Self::Return => vec![verdict(RETURN)],
+            Self::Accept => vec![verdict(ACCEPT, None)],
+            Self::Return => vec![verdict(RETURN, None)],
+            Self::Goto(chain) => vec![verdict(GOTO, Some(format!("{chain}\0").as_bytes()))],
         }
     }
 }
@@ -175,6 +178,6 @@ fn immediate(register: u32, value: Field) -> Attributes {
     expression("immediate", Attributes::new().number(1, register).data(2, &value.bytes()))
 }
 
-fn verdict(code: u32) -> Attributes {
-    expression("immediate", Attributes::new().number(1, REG_VERDICT).verdict(2, code, None))
+fn verdict(code: u32, chain: Option<&[u8]>) -> Attributes {
+    expression("immediate", Attributes::new().number(1, REG_VERDICT).verdict(2, code, chain))
 }

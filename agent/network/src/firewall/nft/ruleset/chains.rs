@@ -79,13 +79,13 @@ pub(super) const CHAINS: &str = r#"
     iifname "VETHS" jump rpf_check
     meta l4proto { tcp, udp } th dport 53 FAMILY saddr . FAMILY daddr @same_network dnat FAMILY to FAMILY daddr map @dns
     DOCKER_RESOLVER
-    iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network meta priority set FAMILY daddr map @vips goto balance
+    iifname != "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network meta priority set FAMILY daddr map @vip_slots goto balance
     fib daddr type local goto host_ports
   }
   chain output {
     type nat hook output priority -100; policy accept;
-    meta priority set FAMILY daddr map @vips goto balance
-    FAMILY daddr != LOOPBACK fib daddr type local goto unbound_ports
+    meta priority set FAMILY daddr map @vip_slots goto balance
+    FAMILY daddr != LOOPBACK fib daddr type local jump unbound_ranges
   }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;

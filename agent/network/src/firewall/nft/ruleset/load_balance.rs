@@ -30,14 +30,9 @@ const MIN_BUCKETS: usize = 128;
 /// untranslated flow is recorded.
 pub(super) const CHAINS: &str = r#"  chain host_ports {
     meta priority set "none"
-    meta priority set meta l4proto . th dport map @published
+    meta priority set meta l4proto . th dport map @port_slots
     jump port_ranges
-    meta priority set FAMILY daddr . meta l4proto . th dport map @published_at
-    meta priority != "none" goto balance
-  }
-  chain unbound_ports {
-    meta priority set "none"
-    jump unbound_ranges
+    meta priority set FAMILY daddr . meta l4proto . th dport map @port_slots_at
     meta priority != "none" goto balance
   }
   chain balance {
@@ -123,9 +118,9 @@ fn selector(balancer: &LoadBalancer) -> Selector {
 fn elements(balancer: &LoadBalancer, slot: Class) -> Vec<Element> {
     let range = Range::of(balancer.frontend, slot);
     let (frontend, port) = match balancer.frontend {
-        Frontend::Vip(vip) => (Element::new("vips", [Field::Address(vip)]), None),
+        Frontend::Vip(vip) => (Element::new("vip_slots", [Field::Address(vip)]), None),
         Frontend::Port { address, protocol, published, target, .. } => (
-            host_port(["published", "published_at"], (protocol, published.first, address)),
+            host_port(["port_slots", "port_slots_at"], (protocol, published.first, address)),
             target.is_single().then_some(target.first),
         ),
     };

@@ -38,10 +38,10 @@ impl Range {
         !self.target.is_single() && self.target != self.published
     }
 
-    fn rule(&self) -> Rule {
+    fn rule(&self, verdict: Term) -> Rule {
         let ports = Term::ToPorts(self.protocol, self.published);
         let address = self.address.map(Term::To);
-        address.into_iter().chain([ports, Term::SetClass(self.slot), Term::Return]).collect()
+        address.into_iter().chain([ports, Term::SetClass(self.slot), verdict]).collect()
     }
 }
 
@@ -78,8 +78,10 @@ impl PortRanges {
     pub(super) fn add_chains(&self, change: &mut Change) {
         let all = self.0.values().rev();
         let unbound = all.clone().filter(|range| !range.is_bound);
-        change.chains.insert("port_ranges".to_owned(), all.map(Range::rule).collect());
-        change.chains.insert("unbound_ranges".to_owned(), unbound.map(Range::rule).collect());
+        let unbound = unbound.map(|range| range.rule(Term::Goto("balance")));
+        let all = all.map(|range| range.rule(Term::Return));
+        change.chains.insert("port_ranges".to_owned(), all.collect());
+        change.chains.insert("unbound_ranges".to_owned(), unbound.collect());
     }
 
     /// Returns the translations of the ports in `scope`. Where ranges overlap, the first rule wins.

@@ -265,7 +265,7 @@ fn endpoint_changes_only_touch_elements_of_their_service() {
     let mut rules = Rules::new(&InstanceNames::new(""), &of(&[]));
     assert_eq!(
         update(&mut rules, &of(&[41])),
-        [r#"+endpoints "a000:1" : 10.1.0.41"#, r#"+vips 10.1.0.4 : "a000:1""#]
+        [r#"+endpoints "a000:1" : 10.1.0.41"#, r#"+vip_slots 10.1.0.4 : "a000:1""#]
     );
     assert_eq!(update(&mut rules, &of(&[41, 42])).len(), 5);
     assert_eq!(
@@ -420,8 +420,8 @@ fn omits_rules_without_endpoints() {
         allocated: Default::default(),
     };
     let script = rules(&desired);
-    assert_eq!(elements(&script, "vips"), None);
-    assert_eq!(elements(&script, "published"), None);
+    assert_eq!(elements(&script, "vip_slots"), None);
+    assert_eq!(elements(&script, "port_slots"), None);
     assert!(!script.contains("numgen"), "{script}");
 }
 
@@ -454,13 +454,13 @@ fn unspecified_host_ip_matches_all_addresses() {
     let bound = PublishedPort { host_ip: any, ..port(Protocol::Tcp, 8080, 80) };
     let script = rules(&publishing(vec![bound]));
     assert_eq!(script, rules(&publishing(vec![port(Protocol::Tcp, 8080, 80)])));
-    assert_eq!(elements(&script, "published"), Some(r#"{ tcp . 8080 : "a000:0" }"#));
+    assert_eq!(elements(&script, "port_slots"), Some(r#"{ tcp . 8080 : "a000:0" }"#));
 }
 
 #[test]
 fn skips_unallocated_port() {
     let script = rules(&publishing(vec![port(Protocol::Tcp, 0, 80)]));
-    assert_eq!(elements(&script, "published"), None);
+    assert_eq!(elements(&script, "port_slots"), None);
 }
 
 #[test]
@@ -510,7 +510,7 @@ fn excludes_endpoints_on_unreachable_nodes() {
     assert_eq!(of(&[11, 12]).without_endpoints_on(&lost(&[13])).services, of(&[11, 12]).services);
     assert_eq!(of(&[11, 12]).without_endpoints_on(&lost(&[])), of(&[11, 12]));
     // Without endpoints there is no DNAT rule, so the node rejects connections immediately.
-    assert_eq!(elements(&rules(&of(&[12]).without_endpoints_on(&lost(&[12]))), "published"), None);
+    assert_eq!(elements(&rules(&of(&[12]).without_endpoints_on(&lost(&[12]))), "port_slots"), None);
 }
 
 /// Order in `Desired` is not significant. Order-dependent rules would be reapplied needlessly and
