@@ -421,20 +421,28 @@ impl FlowCleaner {
             has_exited(flow) || scan.includes(flow) && !self.state().should_keep(flow)
         };
         let containers = self.state().destinations.containers.clone();
-        let mut found = Vec::new();
+        let (mut found, mut has_movable) = (Vec::new(), false);
         for which in dump_filters(family, exited, scan) {
             let (started, mut with_flows) = (Instant::now(), BTreeSet::new());
             conntrack.for_each(family, which, |flow, name| {
                 with_flows.extend(
                     [flow.from, flow.to].into_iter().filter(|one| containers.contains(one)),
                 );
+                has_movable |= flow.is_dnat && flow.is_udp && containers.contains(&flow.to);
                 if is_stale(&flow) {
+                    has_movable |= flow.is_dnat
+                        && (flow.is_udp || !flow.seen_reply)
+                        && !exited.contains(&flow.from);
                     found.push((flow, name));
                 }
             })?;
             if which.is_none() {
                 self.state().census.record(family, with_flows, started, started.elapsed());
             }
+        }
+        // These flows may select any endpoint next, such as the next task that an update stops.
+        if has_movable {
+            self.state().census = Census::default();
         }
         // Check again, because the state may have changed during the dump.
         found.retain(|(flow, _)| is_stale(flow));
