@@ -74,7 +74,8 @@ pub(crate) enum Command {
         /// Node names or IDs
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// Remove nodes even if they are not down, and do not prompt if data becomes unreachable
+        /// Remove nodes even if they are not down or are the last edge node, and do not prompt if
+        /// data becomes unreachable
         #[arg(short, long)]
         force: bool,
     },

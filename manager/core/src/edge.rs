@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_proto::Feature;
-use shoal_proto::v1::{EdgeNodes, NodeState, PublishMode};
+use shoal_proto::v1::{EdgeNodes, FormerNode, NodeState, PublishMode};
 
 use crate::placement::{Constraint, ConstraintError, PlacementRules};
 use crate::store::{Changes, Node, Object, Service, Store, cluster_protocol};
@@ -26,7 +26,7 @@ const MAX_NAMES: usize = 10;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EdgeError {
     /// A constraint cannot be parsed.
-    #[error(transparent)]
+    #[error("cannot select edge nodes (example: node.labels.edge==true): {0}")]
     Syntax(#[from] ConstraintError),
     /// The constraints exceed their limits.
     #[error(
@@ -87,8 +87,20 @@ pub(crate) fn is_limited(store: &Store) -> bool {
 
 /// Returns whether `node` is an edge node.
 pub(crate) fn includes(store: &Store, node: &Node) -> bool {
-    !is_limited(store)
-        || PlacementRules::from_constraints(constraints(store)).violation(node).is_none()
+    !is_limited(store) || selects(&PlacementRules::from_constraints(constraints(store)), node)
+}
+
+/// Applies the rules. The stand-in of a lost node must also match with that node's labels, because
+/// it would otherwise satisfy a negative constraint by lacking them.
+fn selects(rules: &PlacementRules, node: &Node) -> bool {
+    let with_labels = |former: &FormerNode| {
+        let mut labeled = node.clone();
+        labeled.spec.labels.clone_from(&former.labels);
+        labeled.spec.labels.extend(node.spec.labels.clone());
+        labeled
+    };
+    let matches = |node: &Node| rules.violation(node).is_none();
+    matches(node) && node.spec.stands_in_for.iter().all(|former| matches(&with_labels(former)))
 }
 
 /// Returns the edge nodes, including those that are down.
@@ -97,7 +109,7 @@ pub fn nodes(store: &Store) -> impl Iterator<Item = &Arc<Node>> {
 }
 
 fn matching(store: &Store, rules: PlacementRules) -> impl Iterator<Item = &Arc<Node>> {
-    let matching = store.nodes().filter(move |node| rules.violation(node).is_none());
+    let matching = store.nodes().filter(move |node| selects(&rules, node));
     matching.filter(move |node| !store.is_isolated_from(node.id))
 }
 

@@ -194,9 +194,9 @@ pub fn update(
 ///
 /// # Errors
 ///
-/// Returns an error if the node is a running manager or the last edge node, or quorum would be
-/// lost. Without `force`, also fails if it is a manager, its agent is running or it may still run
-/// fenced tasks.
+/// Returns an error if the node is a running manager or quorum would be lost. Without `force`, also
+/// fails if it is a manager or the last edge node, its agent is running or it may still run fenced
+/// tasks.
 pub fn remove(
     store: &Store,
     node: &Node,
@@ -204,7 +204,10 @@ pub fn remove(
     context: &Context<'_>,
     changes: &mut Changes,
 ) -> Result<(), NodeError> {
-    edge::check_change(store, node, None, changes)?;
+    // A compromised node must be removable at once.
+    if !force {
+        edge::check_change(store, node, None, changes)?;
+    }
     remove_entry(store, node, force, context, changes)?;
     unrecorded::records(store, node).into_iter().for_each(|record| changes.put(context, record));
     Ok(())

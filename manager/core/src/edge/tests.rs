@@ -41,7 +41,7 @@ fn unlabel() -> NodeUpdate {
     NodeUpdate { remove_labels: vec!["edge".to_owned()], ..NodeUpdate::default() }
 }
 
-/// Updates a node or, without a request, removes it by force.
+/// Updates a node or, without a request, removes it.
 fn change(
     cluster: &mut Cluster,
     number: u128,
@@ -50,7 +50,7 @@ fn change(
     let (node, mut changes) = (stored(cluster, number), Changes::default());
     cluster.with(|store, context| match request {
         Some(request) => update(store, &node, request, context, &mut changes),
-        None => remove(store, &node, true, context, &mut changes),
+        None => remove(store, &node, false, context, &mut changes),
     })?;
     Ok(changes)
 }
@@ -86,7 +86,7 @@ fn last_ready_edge_node_cannot_be_relabeled_demoted_or_removed() {
     let mut cluster = cluster(LABELED, 2);
     cluster.put(edge_cluster(&[LABELED, "node.role==manager"]));
     let demote = NodeUpdate { role: Some(NodeRole::Worker), ..NodeUpdate::default() };
-    let requests = [Some(unlabel()), Some(demote), None];
+    let requests = [Some(unlabel()), Some(demote)];
     for request in &requests {
         assert!(change(&mut cluster, 1, request.as_ref()).is_ok(), "{request:?}");
     }
@@ -100,6 +100,18 @@ fn last_ready_edge_node_cannot_be_relabeled_demoted_or_removed() {
         assert!(matches!(result, Err(NodeError::Edge(_))), "{request:?}");
         assert!(change(&mut cluster, 2, request.as_ref()).is_ok(), "{request:?}");
     }
+    assert!(matches!(change(&mut cluster, 1, None), Err(NodeError::Edge(_))));
+    let last = stored(&cluster, 1);
+    cluster.commit(|store, context, changes| remove(store, &last, true, context, changes)).unwrap();
+}
+
+#[test]
+fn successor_of_a_private_node_is_private() {
+    let mut cluster = cluster("node.labels.private!=true", 0);
+    let labels = [("private".to_owned(), "true".to_owned())].into();
+    let former = FormerNode { labels, ..FormerNode::default() };
+    edit(&mut cluster, 2, |node| node.spec.stands_in_for.push(former));
+    assert_eq!(summary(&cluster.store).unwrap().names, ["node-1", "node-3"]);
 }
 
 #[test]
