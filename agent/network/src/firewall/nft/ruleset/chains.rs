@@ -325,14 +325,14 @@ pub(super) const FROM_HOSTS: &str = "    iifname \"OVERLAY_DEVICE\" oifname != \
 
 /// Lets only nodes open connections to this node's overlay address. Runs before DNAT, because
 /// published ports cover every local address.
-pub(super) const NODE_ADDRESS: &str = r#"  chain protect_node {
+pub(super) const NODE_ADDRESS: &str = r#"  chain guard_node {
     iifname "OVERLAY_DEVICE" ip saddr NODE_SUBNET return
     iifname "OVERLAY_DEVICE" ct state established,related return
     iifname "VETHS" ct state established,related return
     iifname != "lo" drop
   }
 "#;
-pub(super) const PROTECT_NODE: &str = "    ip daddr NODE_IP jump protect_node\n";
+pub(super) const PROTECT_NODE: &str = "    ip daddr NODE_IP jump guard_node\n";
 /// Exempts connections between overlay addresses from [`REJECT_OVERLAY_TO_HOST`].
 pub(super) const TO_THIS_NODE: &str = "    ip daddr NODE_IP goto idle_ports\n";
 /// Keeps hosts on the LAN from spoofing an overlay address.
