@@ -60,7 +60,10 @@ fn measure(agents: u64, tasks: u64) -> Cost {
     let edge_nodes = std::env::var("SHOAL_BENCH_EDGE_NODES").map_or(EDGE_NODES, |count| {
         count.parse().expect("SHOAL_BENCH_EDGE_NODES should be a number")
     });
-    let note = format!("{} edge nodes", if edge_nodes == 0 { agents } else { edge_nodes });
+    let note = match edge_nodes {
+        0 => "Every node is an edge node.".to_owned(),
+        count => format!("The clusters have {count} edge nodes."),
+    };
     let record = |what: &str, unit: &str, value: f64| {
         let name = format!("{agents} nodes and {tasks} tasks: {what}");
         crate::bench_results::Figure::lower("", &name, unit).shoal(&[value]).note(&note).record();
