@@ -44,7 +44,7 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 /// Overlay traffic is not load balanced again: a service's former address may still be a task's.
 ///
 /// The forward chain vouches for the packets that it does not drop ([`crate::endpoint::guard`]).
-/// The same rules accept TCP segments after the handshake, which no later rule would drop.
+/// These rules also accept TCP segments after the handshake, which no later rule would drop.
 ///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
