@@ -76,7 +76,8 @@ pub enum EdgeError {
 }
 
 /// Returns the constraints that select the edge nodes.
-pub(crate) fn constraints(store: &Store) -> &[String] {
+#[must_use]
+pub fn constraints(store: &Store) -> &[String] {
     store.cluster().map_or(&[], |cluster| cluster.state.edge_constraints.as_slice())
 }
 
@@ -192,6 +193,21 @@ pub fn check_constraints(store: &Store, texts: &[String]) -> Result<(), EdgeErro
         return Err(EdgeError::NoMatch(texts.join(" and ")));
     }
     check_ports(store, selected())
+}
+
+/// Returns whether a ready node that was private `before` has ports to open `after` a change.
+#[must_use]
+pub fn opens_ports(before: &Store, after: &Store) -> bool {
+    let was_private = |node: &Node| before.node(node.id).is_some_and(|old| !includes(before, old));
+    is_limited(before)
+        && nodes(after).any(|node| is_ready(node) && was_private(node))
+        && after.services().any(|service| service.is_published() && !service.is_stopped())
+}
+
+/// Names a port, or the HTTP routes, that an edge node served `before` and that none serves `after`.
+#[must_use]
+pub fn lost_port(before: &Store, after: &Store) -> Option<String> {
+    (&unserved(after, nodes(after)) - &unserved(before, nodes(before))).pop_first()
 }
 
 /// Checks that the `remaining` nodes serve everything that the present edge nodes serve.

@@ -102,6 +102,7 @@ impl Api {
     ) -> Result<UpdateClusterResponse, Status> {
         let new_key = UnlockKey::generate();
         let url = request.dashboard_url.as_deref().map(alerts::dashboard_url).transpose()?;
+        let before = self.shared.raft.store();
         let (unlock_key, store) = self
             .change_cluster(|store, state| {
                 sender::configure(store, state, request.name.as_deref(), url.as_deref())
@@ -149,11 +150,17 @@ impl Api {
                 }
             })
             .await?;
+        let mut warnings = edge::port_warnings(&store, store.services());
+        match self.verify_edge_nodes(&before, &store).await {
+            // A new unlock key must reach the operator.
+            Err(error) if !unlock_key.is_empty() => warnings.push(error.message().to_owned()),
+            verified => verified?,
+        }
         Ok(UpdateClusterResponse {
             spec: Some(Settings::from_store(&store).spec()),
             unlock_key,
-            edge_nodes: edge::summary(&store),
-            warnings: edge::port_warnings(&store, store.services()),
+            edge_nodes: edge::summary(&self.shared.raft.store()),
+            warnings,
         })
     }
 

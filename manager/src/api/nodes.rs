@@ -75,7 +75,7 @@ impl Api {
             remove_labels: request.remove_labels,
             remove_stand_ins: request.remove_stand_ins,
         };
-        let (id, store) = self
+        let ((id, before), store) = self
             .change(|store, context, changes| {
                 let node = lookup::node(store, &request.node).map_err(not_found)?;
                 if ![0, node.meta.version].contains(&request.version) {
@@ -86,9 +86,10 @@ impl Api {
                 if update.availability == Some(NodeAvailability::Drain) && !request.accept_impact {
                     volume::check_drain(store, node).map_err(|error| at_risk(node, &error))?;
                 }
-                Ok(node.id)
+                Ok((node.id, store.clone()))
             })
             .await?;
+        self.await_edge_nodes(&before, &store).await;
         let group = self.shared.raft.group();
         let node = store.node(id).map(|node| view::node(&store, &group, node));
         Ok(Response::new(UpdateNodeResponse { node }))

@@ -84,10 +84,16 @@ fn private_node_is_reached_only_through_edge_nodes() {
     let health = format!("http://{}:8080/health", worker.host.address());
     until("the container has the port", || get(&outside, &health), Option::is_some);
     manager.must(&["service", "update", "--force", "shop_web"]);
+
+    // The edge cannot move to a node on which the port is taken.
+    ctl("cluster update --edge-nodes node.role==worker", "previous edge nodes were restored");
+    expect_open(manager, 8080);
+    ctl("node update --label-add edge=true w1", "w1");
+    ctl("node update --label-rm edge m1", "can serve port 8080/tcp");
     worker.must(&["rm", "-f", "own"]);
 
-    ctl("node update --label-add edge=true w1", "w1");
-    ctl("node update --label-rm edge m1", "m1");
+    let remove_label = || manager.ctl(&["node", "update", "--label-rm", "edge", "m1"]);
+    until("the new edge node has the port", remove_label, |output| output.code == 0);
     expect_roles(worker, manager);
     until_contains("edge nodes: w1", || manager.ctl(&["ingress", "ls"]));
     ctl("cluster update --edge-nodes all", "edge-nodes: all");
