@@ -72,6 +72,6 @@ pub(crate) fn measure(report: &Report, shoal: &Shoal) {
         .note(&format!("Both use {kind}; the bare tunnel connects two hosts without containers."))
         .record();
     let ratio = percentile(&own, 50) / percentile(&theirs, 50);
-    println!("encrypted throughput with {kind}: {ratio:.2} of a bare tunnel (target: 0.85)");
+    println!("encrypted throughput with {kind}: {ratio:.2} of a bare tunnel (target: 0.8)");
     shoal.manager().must(&["cluster", "update", "--encryption", "off"]);
 }
