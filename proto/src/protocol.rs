@@ -53,6 +53,8 @@ pub enum Feature {
     ImagePlatforms,
     /// Nodes have [`crate::v1::Finding`]s, which raise alerts.
     HostFindings,
+    /// Stacks can have a [`crate::v1::StackCutover`].
+    Cutovers,
     /// Revisions record whether they add ingress ports.
     NewPorts,
     /// The cluster can limit published ports and routes to [`crate::v1::EdgeNodes`].
@@ -85,6 +87,7 @@ impl Feature {
             | Self::OverlayAddresses
             | Self::HostFindings
             | Self::ImagePlatforms
+            | Self::Cutovers
             | Self::NewPorts
             | Self::EdgeNodes
             | Self::ClusterBackups

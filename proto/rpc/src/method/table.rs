@@ -261,6 +261,7 @@ const STACKS: &[Method] = &[
     rpc("RestoreStack", Operator, Leader).deployer(),
     rpc("GetStackRestore", Operator, Manager).deployer(),
     rpc("GetDeployState", Operator, Manager).idempotent().deployer(),
+    rpc("OpenStack", Operator, Leader),
     rpc("ReleaseReservations", Operator, Leader),
     rpc("CloneStack", Operator, Leader),
 ];
@@ -307,6 +308,7 @@ const VOLUMES: &[Method] = &[
     rpc("RemoveVolume", Operator, Node).deployer(),
     rpc("PruneVolumes", Operator, Node),
     rpc("ExportVolume", Operator, Node).deployer().audit(Audit::Always),
+    rpc("SyncVolume", Operator, Node),
     rpc("ImportVolume", Operator, Node).deployer(),
     rpc("GetVolumeProgress", Operator, Node).viewer(),
 ];
