@@ -15245,6 +15245,9 @@ pub struct Stack {
     /// The latest deploy or rollback. Unset until all managers have protocol version 10.
     #[prost(message, optional, tag = "15")]
     pub rollout: ::core::option::Option<StackRollout>,
+    /// Set while the stack's published ports and routes are closed.
+    #[prost(message, optional, tag = "96")]
+    pub cutover: ::core::option::Option<StackCutover>,
 }
 impl ::prost::Name for Stack {
     const NAME: &'static str = "Stack";
@@ -15306,6 +15309,23 @@ impl ::prost::Name for CloneOrigin {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.CloneOrigin".into()
+    }
+}
+/// The state of a stack that is taking over from another engine, and must not serve clients yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StackCutover {
+    /// ID of the node that runs all replicated services and jobs meanwhile.
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StackCutover {
+    const NAME: &'static str = "StackCutover";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.StackCutover".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.StackCutover".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -16035,6 +16055,10 @@ pub struct DeployStackRequest {
     /// unchanged, and the deploy fails otherwise.
     #[prost(enumeration = "SecretChoice", tag = "15")]
     pub secrets: i32,
+    /// Create the stack with its published ports and routes closed, until Stacks.OpenStack. Required for
+    /// a stack that is still closed, and refused for an open stack. Only admins may set it.
+    #[prost(message, optional, tag = "96")]
+    pub cutover: ::core::option::Option<StackCutover>,
 }
 impl ::prost::Name for DeployStackRequest {
     const NAME: &'static str = "DeployStackRequest";
@@ -20752,6 +20776,79 @@ impl ::prost::Name for PruneVolumesResponse {
         "/shoal.v1.PruneVolumesResponse".into()
     }
 }
+/// Starts a pass of Volumes.SyncVolume. After the first request, only `last` is read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncVolumeRequest {
+    /// Absolute path of the directory on the node.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Name of the new volume, which must not exist. Empty if `slot` is set.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Makes the copy an anonymous volume of a service.
+    #[prost(message, optional, tag = "3")]
+    pub slot: ::core::option::Option<SlotMount>,
+    /// Labels of the new volume.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Whether nothing writes to the directory any more. The pass then creates the volume durably.
+    #[prost(bool, tag = "5")]
+    pub last: bool,
+}
+impl ::prost::Name for SyncVolumeRequest {
+    const NAME: &'static str = "SyncVolumeRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SyncVolumeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SyncVolumeRequest".into()
+    }
+}
+/// The place of an anonymous volume. The next task of the slot on the node takes the volume over, and
+/// gives it the name of an anonymous volume. Removing the service does not remove it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlotMount {
+    /// Full service name. The service need not exist yet.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Replica number, starting at 1. Use 1 for a global service.
+    #[prost(uint64, tag = "2")]
+    pub slot: u64,
+    /// Mount target in the container.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SlotMount {
+    const NAME: &'static str = "SlotMount";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SlotMount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SlotMount".into()
+    }
+}
+/// The result of a pass of Volumes.SyncVolume.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncVolumeResponse {
+    /// Name of the volume.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SyncVolumeResponse {
+    const NAME: &'static str = "SyncVolumeResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SyncVolumeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SyncVolumeResponse".into()
+    }
+}
 /// Generated client implementations.
 pub mod volumes_client {
     #![allow(
@@ -20968,6 +21065,22 @@ pub mod volumes_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Copies a directory of the host into a new volume. Each request updates the copy and gets one
+        /// response. The volume exists only after the last pass: a call that ends earlier leaves nothing.
+        pub fn sync_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::SyncVolumeRequest>,
+        ) -> crate::grpc::Reply<'_, tonic::Streaming<super::SyncVolumeResponse>>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_stream(
+                "/shoal.v1.Volumes/SyncVolume",
+                request.into_streaming_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).stream(call)
+        }
         /// Returns the progress of a volume operation on this node.
         pub fn get_volume_progress(
             &mut self,
@@ -21115,6 +21228,18 @@ pub mod volumes_server {
             tonic::Response<super::ImportVolumeResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the SyncVolume method.
+        type SyncVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SyncVolumeResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Copies a directory of the host into a new volume. Each request updates the copy and gets one
+        /// response. The volume exists only after the last pass: a call that ends earlier leaves nothing.
+        async fn sync_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::SyncVolumeRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::SyncVolumeStream>, tonic::Status>;
         /// Returns the progress of a volume operation on this node.
         async fn get_volume_progress(
             &self,
@@ -21292,6 +21417,13 @@ pub mod volumes_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Volumes/SyncVolume" => {
+                    call.with_stream(
+                        inner,
+                        |s, r| T::sync_volume(s, r),
+                        Responses::stream,
+                    )
+                }
                 "/shoal.v1.Volumes/GetVolumeProgress" => {
                     call.with_message(
                         inner,
@@ -21374,6 +21506,8 @@ crate::grpc::wire_message!(PruneVolumesRequest);
 crate::grpc::wire_message!(PruneVolumesResponse);
 crate::grpc::wire_message!(ExportVolumeRequest);
 crate::grpc::wire_message!(ImportVolumeResponse);
+crate::grpc::wire_message!(SyncVolumeRequest);
+crate::grpc::wire_message!(SyncVolumeResponse);
 crate::grpc::wire_message!(VolumeProgress);
 crate::grpc::wire_message!(ReadSnapshotsRequest);
 crate::grpc::wire_message!(DeleteSnapshotsRequest);
@@ -25050,6 +25184,9 @@ pub struct ServiceFrontend {
     /// own. 0 from managers before protocol version 10, where the ports apply to all tasks.
     #[prost(uint64, tag = "13")]
     pub spec_version: u64,
+    /// Whether the published ports and routes forward no traffic; see Stack.cutover.
+    #[prost(bool, tag = "96")]
+    pub closed: bool,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -26386,6 +26523,36 @@ impl StackRestoreState {
         }
     }
 }
+/// Selects the stack to open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStackRequest {
+    /// Stack name.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+}
+impl ::prost::Name for OpenStackRequest {
+    const NAME: &'static str = "OpenStackRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenStackRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenStackRequest".into()
+    }
+}
+/// Response of Stacks.OpenStack.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStackResponse {}
+impl ::prost::Name for OpenStackResponse {
+    const NAME: &'static str = "OpenStackResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.OpenStackResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.OpenStackResponse".into()
+    }
+}
 /// Selects entries of `Stack.reserved`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseReservationsRequest {
@@ -27222,6 +27389,22 @@ pub mod stacks_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
+        /// task. Does nothing if they are open.
+        pub fn open_stack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenStackRequest>,
+        ) -> crate::grpc::Reply<'_, super::OpenStackResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Stacks/OpenStack",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
     }
 }
 /// Generated server implementations.
@@ -27317,6 +27500,15 @@ pub mod stacks_server {
             request: tonic::Request<super::CloneStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CloneStackResponse>,
+            tonic::Status,
+        >;
+        /// Opens the ports and routes of a stack that was deployed with `cutover`, without restarting a
+        /// task. Does nothing if they are open.
+        async fn open_stack(
+            &self,
+            request: tonic::Request<super::OpenStackRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenStackResponse>,
             tonic::Status,
         >;
     }
@@ -27477,6 +27669,13 @@ pub mod stacks_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Stacks/OpenStack" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::open_stack(s, r),
+                        Responses::message,
+                    )
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -27537,6 +27736,8 @@ crate::grpc::wire_message!(ReleaseReservationsRequest);
 crate::grpc::wire_message!(ReleaseReservationsResponse);
 crate::grpc::wire_message!(CloneStackRequest);
 crate::grpc::wire_message!(CloneStackResponse);
+crate::grpc::wire_message!(OpenStackRequest);
+crate::grpc::wire_message!(OpenStackResponse);
 /// A problem at a position in a project's file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProjectDiagnostic {
