@@ -1,5 +1,5 @@
 //! The rules for names that the managers and the nodes both resolve. A task's container has names
-//! such as `web`, `shop_web` or `shop_web.2`, its compose `container_name`, and its ID.
+//! such as `web`, `shop_web`, `shop_web.2` or `shop-web-2`, its compose `container_name`, and its ID.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +75,7 @@ enum MatchKind {
     Id,
     Name,
     Slot,
+    ComposeName,
     ShortName,
     ShortSlot,
 }
@@ -98,6 +99,8 @@ impl TaskNames<'_> {
             Some(MatchKind::Name)
         } else if own.any(in_slot) {
             Some(MatchKind::Slot)
+        } else if compose_slot(text, self.service, self.short) == Some(self.slot) {
+            Some(MatchKind::ComposeName)
         } else if self.short == text {
             Some(MatchKind::ShortName)
         } else {
@@ -110,6 +113,24 @@ impl TaskNames<'_> {
         let begun = self.state >= TaskState::Starting && self.state != TaskState::Rejected;
         (self.state == TaskState::Running, begun, self.created_version)
     }
+}
+
+fn stack_of<'a>(service: &'a str, short: &str) -> Option<&'a str> {
+    service.strip_suffix(short)?.strip_suffix('_')
+}
+
+/// Returns Compose's default name for a container, `STACK-SERVICE-SLOT`, from the full and the short
+/// name of its service. Returns `None` for a service without a stack.
+#[must_use]
+pub fn compose_name(service: &str, short: &str, slot: u64) -> Option<String> {
+    Some(format!("{}-{short}-{slot}", stack_of(service, short)?))
+}
+
+/// Returns the slot whose [`compose_name`] is `text`.
+#[must_use]
+pub fn compose_slot(text: &str, service: &str, short: &str) -> Option<u64> {
+    let rest = text.strip_prefix(stack_of(service, short)?)?.strip_prefix('-')?;
+    rest.strip_prefix(short)?.strip_prefix('-')?.parse().ok()
 }
 
 /// Finds the task in `tasks` that matches a name or full ID.
@@ -188,6 +209,8 @@ mod tests {
         ];
         for (text, expected) in [
             ("shop_web.2", "shop_web2running"),
+            ("shop-web-2", "shop_web2running"),
+            ("shop-web-3", "no such container: shop-web-3"),
             ("web.1", "shop_web1running"),
             ("shop_web.2.shop_web2failed", "shop_web2failed"),
             ("shop_web2failed", "shop_web2failed"),

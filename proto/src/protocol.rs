@@ -22,6 +22,8 @@ pub enum Feature {
     Ownership,
     /// Services can be stopped: they have a [`crate::v1::RunStatus`].
     RunStates,
+    /// Tasks have a [`crate::v1::ManualState`] and a [`crate::v1::ManualStop`].
+    ManualStops,
     /// Stacks record their rollout and the secret values of their project, and jobs can be skipped.
     StackRollouts,
     /// Nodes retain the logs of removed tasks, and report when they have sent all stored lines.
@@ -73,6 +75,7 @@ impl Feature {
             Self::Ownership
             | Self::HostShutdowns
             | Self::RunStates
+            | Self::ManualStops
             | Self::StackRollouts
             | Self::LogRetention
             | Self::NotifierOptions

@@ -76,6 +76,18 @@ impl crate::v1::TaskStatus {
             && !self.container_id.is_empty()
             && !is_server
     }
+
+    /// Returns whether an operator has stopped the container and not started it again.
+    #[must_use]
+    pub fn is_stopped_manually(&self) -> bool {
+        self.manual_state() == crate::v1::ManualState::Stopped
+    }
+
+    /// Returns whether an operator has stopped or paused the container.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.is_stopped_manually() || self.manual_state() == crate::v1::ManualState::Paused
+    }
 }
 
 impl NodeCondition {

@@ -6601,6 +6601,9 @@ pub struct TaskStatus {
     /// Set if a shutdown of the task's host is stopping the task, or has stopped it.
     #[prost(enumeration = "HostShutdownStep", tag = "65")]
     pub host_shutdown: i32,
+    /// What an operator has done to the container. The task stays in TASK_STATE_RUNNING meanwhile.
+    #[prost(enumeration = "ManualState", tag = "86")]
+    pub manual_state: i32,
 }
 impl ::prost::Name for TaskStatus {
     const NAME: &'static str = "TaskStatus";
@@ -6731,6 +6734,9 @@ pub struct Task {
     /// shutdown stops their tasks after this task. Set only in assignments.
     #[prost(string, repeated, tag = "65")]
     pub dependencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How a manual stop carries over between the tasks of the slot.
+    #[prost(enumeration = "ManualStop", tag = "86")]
+    pub manual_stop: i32,
 }
 impl ::prost::Name for Task {
     const NAME: &'static str = "Task";
@@ -7060,6 +7066,73 @@ impl Health {
             "HEALTH_STARTING" => Some(Self::Starting),
             "HEALTH_HEALTHY" => Some(Self::Healthy),
             "HEALTH_UNHEALTHY" => Some(Self::Unhealthy),
+            _ => None,
+        }
+    }
+}
+/// The result of a container command, such as `docker stop`, on a task with Compose semantics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ManualState {
+    Unspecified = 0,
+    /// The container is stopping or stopped, and stays so until it is started.
+    Stopped = 1,
+    /// The container is being started again.
+    Restarting = 2,
+    Paused = 3,
+}
+impl ManualState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MANUAL_STATE_UNSPECIFIED",
+            Self::Stopped => "MANUAL_STATE_STOPPED",
+            Self::Restarting => "MANUAL_STATE_RESTARTING",
+            Self::Paused => "MANUAL_STATE_PAUSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MANUAL_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MANUAL_STATE_STOPPED" => Some(Self::Stopped),
+            "MANUAL_STATE_RESTARTING" => Some(Self::Restarting),
+            "MANUAL_STATE_PAUSED" => Some(Self::Paused),
+            _ => None,
+        }
+    }
+}
+/// The managers' decision about a manually stopped container whose task is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ManualStop {
+    Unspecified = 0,
+    /// The previous container in the slot was stopped, so the node does not start this container.
+    Inherited = 1,
+    /// A deploy or a start of the service has ended the stop, so the next task in the slot starts.
+    Canceled = 2,
+}
+impl ManualStop {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MANUAL_STOP_UNSPECIFIED",
+            Self::Inherited => "MANUAL_STOP_INHERITED",
+            Self::Canceled => "MANUAL_STOP_CANCELED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MANUAL_STOP_UNSPECIFIED" => Some(Self::Unspecified),
+            "MANUAL_STOP_INHERITED" => Some(Self::Inherited),
+            "MANUAL_STOP_CANCELED" => Some(Self::Canceled),
             _ => None,
         }
     }
@@ -13381,6 +13454,9 @@ pub struct ServiceCounts {
     /// Number of running tasks with the current spec.
     #[prost(uint64, tag = "5")]
     pub updated: u64,
+    /// Number of containers that were stopped or paused manually. They are excluded from `desired`.
+    #[prost(uint64, tag = "86")]
+    pub stopped: u64,
 }
 impl ::prost::Name for ServiceCounts {
     const NAME: &'static str = "ServiceCounts";
@@ -22070,6 +22146,10 @@ pub struct ContainerSummary {
     /// See ContainerSpec.network_mode.
     #[prost(string, tag = "18")]
     pub network_mode: ::prost::alloc::string::String,
+    /// The name that Compose would give a task's container: its `container_name` or STACK-SERVICE-SLOT.
+    /// Only the current container of a slot has it. The Docker API shows it instead of `name`.
+    #[prost(string, tag = "86")]
+    pub compose_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerSummary {
     const NAME: &'static str = "ContainerSummary";

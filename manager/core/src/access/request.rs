@@ -168,7 +168,7 @@ impl Policy<'_> {
     ) -> Result<bool, RequestError> {
         let (has_header, enters) = match method {
             "InspectContainer" | "ContainerLogs" | "WaitContainer" | "RestartContainer"
-            | "StopContainer" => (false, false),
+            | "StopContainer" | "StartContainer" => (false, false),
             "KillContainer" | "TopContainer" | "DiffContainer" | "ExportContainer"
             | "CopyFromContainer" => (false, true),
             "ExecContainer" | "AttachContainer" | "CopyToContainer" | "ForwardPort" => (true, true),

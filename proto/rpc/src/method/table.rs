@@ -99,7 +99,7 @@ const CONFIGS: &[Method] = &[
 
 const CONTAINERS: &[Method] = &[
     rpc("CreateContainer", Operator, Node),
-    rpc("StartContainer", Operator, Container(Single)),
+    rpc("StartContainer", Operator, Container(Single)).deployer(),
     rpc("StopContainer", Operator, Container(Single)).deployer(),
     rpc("RestartContainer", Operator, Container(Single)).deployer(),
     rpc("KillContainer", Operator, Container(Single)).deployer(),
