@@ -205,6 +205,9 @@ pub(crate) fn drops_forged_checksum_offload_in_forwarded_ipv6() {
         ] {
             fixture::run_in(&container, "ip", &command.split(' ').collect::<Vec<_>>());
         }
+        // The kernel detects the carrier asynchronously, and drops outgoing frames until then.
+        let link = || fixture::in_namespace(&container, || run("ip", &["link", "show", "in"]));
+        fixture::until("the link has a carrier", link, |link| link.contains("state UP")).await;
         let forward = |packet: (u16, Vec<u8>), checksum| {
             let router = [2, 0, 0, 0, 0, 2];
             send_with_offload(&container, "in", (packet.0, &packet.1), router, checksum);
