@@ -163,15 +163,16 @@ run_tests_as_root() {
     export "CARGO_TARGET_$(host_triple | tr 'a-z-' 'A-Z_')_RUNNER=scripts/as-root.sh"
 }
 
-# Installs a current Docker CLI, Compose and Traefik into target/test-images.
+# Installs a current Docker CLI, buildx, Compose and Traefik into target/test-images.
 need_docker_clients() {
     local home=$PWD/target/test-images/docker-clients
-    if [ -x "$home/bin/docker" ] && [ -x "$home/bin/docker-compose" ] && [ -x "$home/bin/traefik" ]; then return; fi
+    if ls "$home"/bin/{docker,docker-buildx,docker-compose,traefik} &>/dev/null; then return; fi
     command -v micromamba >/dev/null ||
-        fail "install micromamba, or copy a current docker, docker-compose and traefik to $home/bin"
-    say "installing the current Docker CLI, Compose and Traefik"
+        fail "install micromamba, or copy a current docker, docker-buildx, docker-compose and traefik to $home/bin"
+    say "installing the current Docker CLI, buildx, Compose and Traefik"
     rm -rf "$home"
-    micromamba create -q -y -p "$home" --override-channels -c conda-forge docker-cli=29 docker-compose=5 traefik=3
+    micromamba create -q -y -p "$home" --override-channels -c conda-forge \
+        docker-cli=29 docker-buildx docker-compose=5 traefik=3
 }
 
 # pip_install NAME REQUIREMENTS PACKAGE...: installs Python packages into target/test-images/NAME.

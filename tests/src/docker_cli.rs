@@ -44,13 +44,15 @@ impl DockerCli {
         Self::new(shoal_prereq::program("docker").into(), socket)
     }
 
-    /// Returns a current CLI with the Compose plugin; see [`current_docker_client`].
+    /// Returns a current CLI with the buildx and Compose plugins; see [`current_docker_client`].
     #[must_use]
     pub fn current(socket: &Path) -> Self {
         let cli = Self::new(current_docker_client("docker"), socket);
         let plugins = cli.config.path().join("cli-plugins");
         fs::create_dir(&plugins).unwrap();
-        symlink(current_docker_client("docker-compose"), plugins.join("docker-compose")).unwrap();
+        for plugin in ["docker-buildx", "docker-compose"] {
+            symlink(current_docker_client(plugin), plugins.join(plugin)).unwrap();
+        }
         cli
     }
 
