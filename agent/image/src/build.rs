@@ -288,8 +288,8 @@ impl Builder {
             }
             let bytes = self.store.inner.content.read_blob(&id).ok()?;
             read += bytes.len();
-            let mut whole: RunConfig = serde_json::from_slice(&bytes).ok()?;
-            match whole.remove("config") {
+            let mut whole = crate::oci::config_json::read(&bytes).ok()?;
+            match whole.as_object_mut()?.remove("config") {
                 Some(serde_json::Value::Object(config)) => Some((*number, config)),
                 _ => Some((*number, RunConfig::new())),
             }

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use serde_json::Value;
 use shoal_proto::spec::label::matches_labels;
 
 use crate::error::ImageError;
+use crate::oci::config_json;
 use crate::oci::digest::Digest;
 use crate::oci::image::{Image, ImageSummary};
 use crate::oci::reference::Reference;
@@ -119,7 +119,7 @@ impl ImageStore {
         self.blocking(name, move |store| {
             let Some(id) = store.catalog.current().find(&query)? else { return Ok(None) };
             let Some(image) = store.image(&id)? else { return Ok(None) };
-            let config = String::from_utf8_lossy(&store.content.read_blob(&id)?).into_owned();
+            let config = config_json::read(&store.content.read_blob(&id)?).unwrap_or_default().to_string();
             let layer = |diff_id: &Digest| LayerDetails {
                 diff_id: diff_id.clone(),
                 size: store.content.layer_size(diff_id).unwrap_or(0),
@@ -243,6 +243,6 @@ impl PruneOptions {
 }
 
 fn labels(config: &[u8]) -> BTreeMap<String, String> {
-    let config: Value = serde_json::from_slice(config).unwrap_or_default();
+    let config = config_json::read(config).unwrap_or_default();
     serde_json::from_value(config["config"]["Labels"].clone()).unwrap_or_default()
 }

@@ -2,6 +2,7 @@
 //!
 //! Must not depend on the registry client or the store.
 
+pub(crate) mod config_json;
 pub(crate) mod digest;
 pub(crate) mod image;
 pub(crate) mod json;

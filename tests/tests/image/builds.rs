@@ -673,3 +673,23 @@ fn separately_built_platforms_are_joined_and_run() {
     agent.must(&["manifest", "push", "cluster/app:1"]);
     assert_eq!(run(&["--platform", "linux/ppc64le", "--pull", "always"]).stdout, "ppc64le\n");
 }
+
+#[test]
+fn seeded_caches_and_setgid_directories_match_buildkit() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let fixture = BuildFixture::new();
+    let dockerfile = "FROM scratch AS seed\nCOPY src /\nFROM busybox\n\
+        RUN mkdir -m 2775 /g && chgrp 2 /g\nWORKDIR /g/w\n\
+        COPY src /g/a/b/\nCOPY --chown=1:1 src /g/own/\n\
+        RUN --mount=type=cache,from=seed,target=/seeded cp /seeded/src /app\n";
+    for text in ["one", "two"] {
+        fixture.write("src", text);
+        fixture.build(dockerfile).assert_success();
+        assert_eq!(fixture.run(&["cat", "/app"]), text);
+    }
+    let dirs = fixture.run(&["stat", "-c", "%u:%g %a", "/g/w", "/g/a/b", "/g/own"]);
+    assert_eq!(dirs, "0:2 2755\n0:2 2755\n1:1 2755\n");
+}

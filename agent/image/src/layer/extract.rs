@@ -4,7 +4,7 @@
 //! entry replaces an earlier entry with the same path, except that a repeated directory keeps its
 //! contents and takes the new metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead};
@@ -29,6 +29,9 @@ use shoal_files::truncate_text::excerpt_bytes;
 /// Maximum memory in bytes for deferred directory timestamps, enough for a few hundred thousand. A
 /// tiny archive can contain a million directory entries.
 const MAX_DEFERRED_TIMES_BYTES: usize = 16 << 20;
+
+/// Maximum number of directories with a whiteout name in one layer. aufs creates two.
+const MAX_RESERVED_DIRS: usize = 64;
 
 /// The smallest hole size in bytes.
 const PAGE: usize = 4096;
@@ -80,11 +83,13 @@ fn extract_as<R: BufRead>(
         content: 0,
         has_default_acl: false,
         is_layer,
+        reserved_dirs: BTreeSet::new(),
     };
     while let Some(entry) = archive.next()? {
         extractor.entry(archive, &entry)?;
     }
     archive.drain()?;
+    extractor.remove_reserved_dirs()?;
     extractor.set_times();
     Ok(extractor.content)
 }
@@ -100,6 +105,9 @@ struct Extractor {
     /// Whether any directory so far has a default ACL.
     has_default_acl: bool,
     is_layer: bool,
+    /// Directories with a whiteout name. They are not part of the image, but aufs stores the
+    /// targets of hard links in `.wh..wh.plnk`, so they exist until the archive ends.
+    reserved_dirs: BTreeSet<Vec<u8>>,
 }
 
 impl Extractor {
@@ -128,6 +136,12 @@ impl Extractor {
         self.space
             .charge(&*root, parts * FreeSpaceGuard::ENTRY_COST + attributes.sum::<u64>())
             .map_err(io)?;
+        if let Some(reserved) = path::reserved_prefix(parent).filter(|_| self.is_layer) {
+            self.reserved_dirs.insert(reserved.to_vec());
+            if self.reserved_dirs.len() > MAX_RESERVED_DIRS {
+                return Err(ExtractError::Whiteout { path: excerpt_bytes(&path) });
+            }
+        }
         match path::classify(name) {
             _ if !self.is_layer => {}
             Name::Plain => {}
@@ -151,6 +165,21 @@ impl Extractor {
             Kind::HardLink => self.hard_link(&directory, &path, entry),
             _ => self.file(archive, &directory, &path, entry),
         }
+    }
+
+    fn remove_reserved_dirs(&mut self) -> Result<(), ExtractError> {
+        for path in std::mem::take(&mut self.reserved_dirs) {
+            let (parent, name) = dir_handles::split(&path);
+            // A later entry may have replaced the directory or its parent.
+            let Ok(parent) = self.directories.existing(parent) else { continue };
+            match remove_at(&*parent, OsStr::from_bytes(name)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(failed(&path, error));
+                }
+                _ => self.directories.invalidate(),
+            }
+        }
+        Ok(())
     }
 
     fn root(&mut self, entry: &Entry) -> io::Result<()> {

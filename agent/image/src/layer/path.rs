@@ -53,6 +53,18 @@ pub(super) fn classify(name: &[u8]) -> Name<'_> {
     }
 }
 
+/// Returns a clean path up to its first component with a whiteout name, if it has one.
+pub(super) fn reserved_prefix(path: &[u8]) -> Option<&[u8]> {
+    let mut start = 0;
+    for name in path.split(|b| *b == b'/') {
+        if name.starts_with(WHITEOUT) {
+            return Some(&path[..start + name.len()]);
+        }
+        start += name.len() + 1;
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -209,7 +209,8 @@ pub(crate) fn read_config(
     bytes: &[u8],
 ) -> Result<(ImageConfiguration, Vec<Digest>), ManifestError> {
     check_limit("bytes", bytes.len(), MAX_DOCUMENT as usize)?;
-    let mut config: ImageConfiguration = json::read(bytes).map_err(json)?;
+    let document = super::config_json::read(bytes).map_err(json)?;
+let mut config: ImageConfiguration = serde_json::from_value(document).map_err(json)?;
     check_lengths(&config)?;
     check_limit("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
     let volumes =
@@ -257,7 +258,7 @@ pub fn read_health_check(bytes: &[u8]) -> Option<HealthCheck> {
         start_interval: u64,
         retries: u32,
     }
-    let outer: Outer = json::read(bytes).ok()?;
+    let outer: Outer = serde_json::from_value(super::config_json::read(bytes).ok()?).ok()?;
     let config = outer.config?;
     let check = config.healthcheck.filter(|check| !check.test.is_empty())?;
     let mut test = check.test;

@@ -35,7 +35,7 @@ impl CopyPlan {
             // hash.
             let device = item.device.to_le_bytes();
             let (tag, bytes): (&str, &[u8]) = match (&item.content, item.kind) {
-                (Content::ImplicitDir, _) => ("nothing", &[]),
+                (Content::ImplicitDir { .. }, _) => ("nothing", &[]),
                 (Content::Inline(text), _) => ("text", text),
                 (Content::HardLink(first), _) => ("name", first.as_os_str().as_bytes()),
                 (

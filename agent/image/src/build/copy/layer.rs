@@ -108,10 +108,10 @@ impl CopyLayerBuilder {
     ) -> Result<(StepOutcome, Self), CopyError> {
         let tree = image.tree(&self.store)?;
         let resolved = tree.root().and_then(|root| root.resolve(path, &tree, true));
-        let owner = match resolved.is_ok_and(|resolved| resolved.dir.is_some()) {
-            // The directory exists, so the user does not have to exist yet.
-            true => (0, 0),
-            false => chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids,
+        // If the directory exists, the user does not have to exist yet.
+        let owner = match user.is_empty() || resolved.is_ok_and(|resolved| resolved.dir.is_some()) {
+            true => None,
+            false => Some(chown::resolve(user, &tree).map_err(CopyError::at(path))?.ids),
         };
         let mut plan = CopyPlan::new(Some(tree), self.stop.clone(), now)?;
         plan.create_dir(path, owner)?;

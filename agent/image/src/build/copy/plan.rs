@@ -27,6 +27,7 @@ const MAX_PLAN_BYTES: usize = 1 << 30;
 const DEFAULT_DIR_MODE: u32 = 0o755;
 /// The `--chmod` bits that apply to implicitly created directories.
 const PERMISSIONS: u32 = 0o777;
+const SETGID: u32 = 0o2000;
 
 /// Ownership and mode overrides for all files of a step.
 #[derive(Debug, Clone, Default)]
@@ -62,8 +63,9 @@ pub(in crate::build) struct Item {
 
 #[derive(Debug, Clone)]
 pub(in crate::build) enum Content {
-    /// An implicitly created directory.
-    ImplicitDir,
+    /// An implicitly created directory. Without an explicit owner, it takes the group of a setgid
+    /// parent.
+    ImplicitDir { has_owner: bool },
     /// A copy of an entry in a source tree.
     Copied { origin: usize, layer: usize, path: PathBuf, identity: FileVersion },
     /// A hard link to an earlier entry of this layer (see [`CopyPlan::resolve_hard_links`]).
@@ -148,7 +150,7 @@ impl CopyPlan {
             modified,
             device: 0,
             size: 0,
-            content: Content::ImplicitDir,
+            content: Content::ImplicitDir { has_owner: options.owner.is_some() },
         }
     }
 
@@ -200,7 +202,7 @@ impl CopyPlan {
             self.stop.check().map_err(|_| CopyError::Stopped)?;
             let entry = self.lookup_lower(&dir)?;
             let item = match entry.found {
-                None => dir_item.clone(),
+                None => self.new_dir(&dir, dir_item.clone()),
                 Some(found) if entry.dir.is_some() => {
                     self.item(0, &found, &dir, &CopyOptions::default())
                 }
@@ -209,6 +211,18 @@ impl CopyPlan {
             self.insert(dir, item)?;
         }
         Ok(())
+    }
+
+    /// Applies what a new directory inherits from its planned parent (mkdir(2)).
+    fn new_dir(&self, path: &Path, mut item: Item) -> Item {
+        let parent = path.parent().and_then(|parent| self.items.get(parent));
+        if let Some(parent) = parent.filter(|parent| parent.mode & SETGID != 0) {
+            item.mode |= SETGID;
+            if matches!(item.content, Content::ImplicitDir { has_owner: false }) {
+                item.owner.1 = parent.owner.1;
+            }
+        }
+        item
     }
 
     /// Returns the file type at a symlink-free path in the destination image.
@@ -323,7 +337,7 @@ impl CopyPlan {
         self.reserve(path)?;
         match &item.content {
             Content::Copied { path: from, .. } | Content::HardLink(from) => self.reserve(from),
-            Content::ImplicitDir | Content::Inline(_) => Ok(()),
+            Content::ImplicitDir { .. } | Content::Inline(_) => Ok(()),
         }
     }
 

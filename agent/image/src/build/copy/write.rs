@@ -228,7 +228,7 @@ impl Writer<'_> {
                     Source::Dir(_) | Source::Vanished => Err(changed()),
                 }
             }
-            (Content::ImplicitDir, _) => Ok(()),
+            (Content::ImplicitDir { .. }, _) => Ok(()),
         }
     }
 

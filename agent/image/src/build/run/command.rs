@@ -289,6 +289,11 @@ impl StageBuilder<'_> {
                     Some(from) => Some(self.mount_source(Some(&from), source, location).await?),
                     None => None,
                 };
+                // A cache is seeded only once, so different files need a different cache.
+                if let Some((files, part)) = &from {
+                    let seed = Digest::of(json!([files.key().await?, part]).to_string().as_bytes());
+                    id += &format!(" from {seed}");
+                }
                 let seed_path = from.as_ref().map(|(_, part)| part);
                 inputs.key_parts.push(json!([id, seed_path]));
                 let sharing = match sharing {

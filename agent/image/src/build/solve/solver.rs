@@ -384,7 +384,7 @@ fn load_base(store: &Arc<Inner>, id: &Digest, known: &LayerCache) -> Result<Base
     let broken =
         |source| ImageError::Manifest { image: id.to_string(), what: "configuration", source };
     let (_, layers) = manifest::read_config(&bytes).map_err(broken)?;
-    let whole: Value = serde_json::from_slice(&bytes)
+    let whole = crate::oci::config_json::read(&bytes)
         .map_err(|error| broken(crate::oci::manifest::ManifestError::Json(error.to_string())))?;
     let files = known.files(store, &layers);
     let files = files.ok_or_else(|| ImageError::ContentMissing { content: id.clone() })?;

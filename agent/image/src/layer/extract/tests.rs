@@ -241,6 +241,23 @@ fn converts_whiteouts_to_overlayfs_format() {
 }
 
 #[test]
+fn aufs_directories_only_provide_hard_link_targets() {
+    if shoal_prereq::lacks_root() {
+        return;
+    }
+    let dir = Raw::default()
+        .dir(".wh..wh.plnk")
+        .file(".wh..wh.plnk/1.2", "linked")
+        .file("bin/.wh..wh.orph/a/b", "")
+        .hard_link("bin/tool", ".wh..wh.plnk/1.2")
+        .unpacked();
+    assert_eq!(read(&dir, "bin/tool"), "linked");
+    for path in ["layer", "layer/bin"] {
+        assert_eq!(fs::read_dir(dir.path().join(path)).unwrap().count(), 1, "{path}");
+    }
+}
+
+#[test]
 fn links_cannot_escape_layer() {
     if shoal_prereq::lacks_root() {
         return;
