@@ -166,8 +166,8 @@ fn invalid_files_are_reported_with_location() {
             "wrong.yml:3:5: services.web: unknown key \"imagee\"; did you mean \"image\"?",
         ),
         (
-            "services:\n  web:\n    build: {context: ., network: back}\n",
-            "services.web.build.network: invalid build network \"back\"",
+            "services:\n  web:\n    build: {context: ., network: a/b}\n",
+            "services.web.build.network: invalid build network \"a/b\"",
         ),
         ("services: [\n", "wrong.yml:"),
         ("services:\n  web:\n    image: x\n    ports: [\"no\"]\n", "\"no\" is not a port"),

@@ -3,6 +3,7 @@
 //! applies its restart policy.
 
 mod attach;
+mod build_lease;
 mod connect;
 mod create;
 mod events;
@@ -22,7 +23,6 @@ mod supervisor;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
@@ -101,8 +101,8 @@ struct Shared {
     lost: Vec<String>,
     /// Serializes name changes so that names stay unique.
     naming: tokio::sync::Mutex<()>,
-    /// Node-local addresses leased to build containers, by container ID.
-    leased: Mutex<BTreeMap<String, Ipv4Addr>>,
+    /// The network settings of running build steps, by container ID.
+    leased: Mutex<BTreeMap<String, ContainerRecord>>,
     /// IDs of containers being created, which the managers may already know.
     creating: Mutex<BTreeSet<String>>,
     /// Notified when network attachments must be synced to the managers.

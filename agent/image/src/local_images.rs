@@ -119,7 +119,8 @@ impl ImageStore {
         self.blocking(name, move |store| {
             let Some(id) = store.catalog.current().find(&query)? else { return Ok(None) };
             let Some(image) = store.image(&id)? else { return Ok(None) };
-            let config = config_json::read(&store.content.read_blob(&id)?).unwrap_or_default().to_string();
+            let config =
+                config_json::read(&store.content.read_blob(&id)?).unwrap_or_default().to_string();
             let layer = |diff_id: &Digest| LayerDetails {
                 diff_id: diff_id.clone(),
                 size: store.content.layer_size(diff_id).unwrap_or(0),

@@ -168,11 +168,15 @@ fn image(node: &Node, service: &StackService, log: &mut Log) -> String {
     image_name::with_default_tag(&name)
 }
 
-/// Validates the network mode for `RUN` steps. The project's networks are not available to builds.
+/// Validates the network for `RUN` steps. As in Compose, a name refers to an existing network, not
+/// to a key of the project's `networks`.
 fn network(text: &str) -> Result<String, ValueError> {
-    match text {
-        "" | "default" | "host" | "none" => Ok(text.to_owned()),
-        _ => Err(ValueError::invalid("build network", text, "default, host or none")),
+    let name = text.strip_prefix("container:").unwrap_or(text);
+    match name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
+        true => Ok(text.to_owned()),
+        false => {
+            Err(ValueError::invalid("build network", text, "default, host, none or a network name"))
+        }
     }
 }
 

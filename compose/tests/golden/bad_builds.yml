@@ -8,7 +8,7 @@ services:
     build:
       context: .
       isolation: hyperv
-      network: back
+      network: a/b
       platforms: [linux, /arm64]
       secrets: [kept]
   four:

@@ -58,7 +58,20 @@ pub(crate) fn check_builds(agent: &Agent, docker: &DockerCli) {
         let failed = docker.shell(&format!("echo '{text}' | docker build -"));
         assert!(failed.code != 0 && failed.stderr.contains(error), "{failed:#?}");
     }
-    docker.must_fail(&["build", "--memory", "1g", dir], "build-memory");
+    let limited = docker.shell(
+        r#"export DOCKER_BUILDKIT=0
+        docker network create Tools
+        docker run -d --name mirror --network Tools busybox httpd -f -h /etc
+        build() { printf 'FROM busybox\nRUN %s\n' "$1" | { shift; docker build "$@" -; }; }
+        fetch() { echo "timeout 30 sh -c 'until wget -qO- http://$1/hostname; do usleep 9999; done'"; }
+        build "$(fetch 127.0.0.1)" --network container:mirror
+        build 'cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes | grep -x 67108864' -m 64m
+        build "$(fetch mirror)" --network Tools
+        docker rm -f mirror
+        docker network rm Tools
+        ! build true --network Tools"#,
+    );
+    assert!(limited.code == 0 && limited.stderr.contains("Tools"), "{limited:#?}");
     assert!(docker.must(&["builder", "prune", "-af"]).contains("Deleted build cache objects"));
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use shoal_proto::v1::build_step::State;
-use shoal_proto::v1::{BuildSecret, BuildSpec};
+use shoal_proto::v1::{BuildSecret, BuildSpec, ContainerLimits};
 use shoal_tests::builder::{BuildReport, build};
 use shoal_tests::{Agent, Registry, serial_guard, skip, until};
 
@@ -625,6 +625,14 @@ fn steps_are_limited_and_have_buildkits_environment() {
     );
     let expected = ["5 268435456 1000\n", "128 268435456 1000\n"];
     assert!(expected.contains(&limits.output.as_str()), "{limits:#?}");
+    // A build can lower the node's limit, but not raise it.
+    for (memory_bytes, expected) in [(64 << 20, "67108864\n"), (1 << 30, "268435456\n")] {
+        let limits = Some(ContainerLimits { memory_bytes, ..ContainerLimits::default() });
+        let dockerfile = "FROM busybox\nWORKDIR /sys/fs/cgroup\n\
+            RUN cat memory.max memory/memory.limit_in_bytes 2>/dev/null | xargs\n";
+        let built = fixture.build_spec(BuildSpec { limits, no_cache: true, ..spec(dockerfile) });
+        assert_eq!(built.output, expected, "{built:#?}");
+    }
     for network in ["host", "none"] {
         let dockerfile = "FROM busybox\nRUN grep -w build /etc/hosts\nRUN [\"env\"]\n";
         let built =

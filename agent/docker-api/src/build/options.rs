@@ -12,25 +12,13 @@ use crate::error::{ApiError, Result};
 use crate::images::{parse_platform, registry_auths};
 use crate::request::{Document, Query};
 
-const MEMORY: &str = "set build-memory in agent.toml";
-const CPU: &str = "omit it, because build steps already have a low CPU weight";
-
 /// Unsupported parameters, each with the values that select the default and with the alternative.
-const UNSUPPORTED: [(&str, &[&str], &str); 14] = [
+const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
     ("version", &["1"], "it selects BuildKit, so set DOCKER_BUILDKIT=0 or use `ctl build`"),
     ("outputs", &["null", "[]"], "use `ctl build --output`"),
     ("squash", &["0", "false"], "copy the files into a final stage with COPY --from"),
-    ("networkmode", &["default", "bridge", "host", "none"], "use default, host or none"),
     ("securityopt", &[], "use RUN --security=insecure with `ctl build --allow`"),
     ("isolation", &["default"], "use the default isolation"),
-    ("cgroupparent", &[], MEMORY),
-    ("memory", &["0"], MEMORY),
-    ("memswap", &["0", "-1"], MEMORY),
-    ("cpushares", &["0"], CPU),
-    ("cpuperiod", &["0"], CPU),
-    ("cpuquota", &["0", "-1"], CPU),
-    ("cpusetcpus", &[], CPU),
-    ("cpusetmems", &[], CPU),
 ];
 
 #[derive(Default, Deserialize)]
@@ -67,7 +55,9 @@ pub(super) fn spec(query: &Query, headers: &HeaderMap) -> Result<BuildSpec> {
         platforms: parse_platform(query)?.into_iter().collect(),
         no_cache: query.flag("nocache"),
         pull: query.flag("pull"),
-        network: query.string("networkmode").to_lowercase().replace("bridge", "default"),
+        network: query.string("networkmode"),
+        limits: limits(query)?,
+        cgroup_parent: query.string("cgroupparent"),
         extra_hosts: query.all("extrahosts"),
         cache_from: json(query, "cachefrom")?,
         shm_size_bytes: query.parse("shmsize")?.unwrap_or(0),
@@ -75,6 +65,20 @@ pub(super) fn spec(query: &Query, headers: &HeaderMap) -> Result<BuildSpec> {
         registry_auths: registry_auths(headers),
         ..BuildSpec::default()
     })
+}
+
+fn limits(query: &Query) -> Result<Option<v1::ContainerLimits>> {
+    let limits = v1::ContainerLimits {
+        memory_bytes: query.parse("memory")?.unwrap_or(0),
+        memory_swap_bytes: query.parse("memswap")?.unwrap_or(0),
+        cpu_shares: query.parse("cpushares")?.unwrap_or(0),
+        cpu_period: query.parse("cpuperiod")?.unwrap_or(0),
+        cpu_quota: query.parse("cpuquota")?.unwrap_or(0),
+        cpuset_cpus: query.string("cpusetcpus"),
+        cpuset_mems: query.string("cpusetmems"),
+        ..v1::ContainerLimits::default()
+    };
+    Ok((limits != v1::ContainerLimits::default()).then_some(limits))
 }
 
 /// Decodes a parameter that holds a JSON list or map.
@@ -99,7 +103,7 @@ mod tests {
 
     #[test]
     fn refuses_options_that_it_cannot_apply() {
-        for query in ["version=2", "memory=1", "networkmode=backend", "cpusetcpus=0", "squash=1"] {
+        for query in ["version=2", "isolation=hyperv", "squash=1"] {
             assert_eq!(parse(query).unwrap_err().status, 501, "{query}");
         }
         assert_eq!(parse("labels=[").unwrap_err().status, 400);

@@ -14,10 +14,9 @@ use shoal_image::Platform;
 use shoal_image::build::{
     Command, CommandError, CommandMount, MountSource, NetworkMode, Output, Runner, Running,
 };
-use shoal_network as net;
 use shoal_proto::TaskId;
 use shoal_proto::v1::{ContainerLimits, ContainerSpec, LogDriver};
-use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, Namespace, spec};
+use shoal_runtime::{ConsoleEvent, ConsoleReader, ConsoleWriter, spec};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -85,7 +84,11 @@ impl CommandRunner {
         self.remove_container(&command.id).await;
         // Release the remaining host resources while the next command runs.
         let (standalone, id) = (self.standalone.clone(), command.id.clone());
-        self.in_flight.spawn(async move { release(&standalone, &id).await });
+        let released = self.in_flight.spawn(async move { release(&standalone, &id).await });
+        // Scripts remove a build's network right after the build.
+        if matches!(command.network, NetworkMode::Named(_)) {
+            let _ = released.await;
+        }
         (command, result)
     }
 
@@ -115,23 +118,25 @@ impl CommandRunner {
     ) -> Result<StartOutcome, CommandError> {
         let node = self.node();
         let failed = |error: &dyn std::fmt::Display| CommandError(error.to_string());
-        let (address, known) = match command.network {
-            NetworkMode::Default => {
-                let leased = self.standalone.lease_address(&command.id);
-                let (address, known) = leased.map_err(|error| failed(&error))?;
-                (Some(address), Some(known))
+        let attachments = match &command.network {
+            NetworkMode::Default => self.standalone.lease_address(&command.id, None).await,
+            NetworkMode::Named(name) => {
+                self.standalone.lease_address(&command.id, Some(name)).await
             }
-            NetworkMode::Host | NetworkMode::None => (None, None),
+            NetworkMode::Host | NetworkMode::None | NetworkMode::Container(_) => Ok(Vec::new()),
         };
-        let network = node.fabric.network();
-        let own = address.map(|address| (network, address));
-        let mut sandbox = Sandbox::new(hostname(command).to_owned(), own);
-        sandbox.namespaces.network = match command.network {
-            NetworkMode::Host => Namespace::Host,
-            NetworkMode::Default | NetworkMode::None => Namespace::Private,
-        };
+        let attachments = attachments.map_err(|error| failed(&error))?;
+        // Apply the network state while the container is created.
+        let known = (!attachments.is_empty()).then(|| {
+            let standalone = self.standalone.clone();
+            shoal_spawn::task(async move { standalone.require_network().await })
+        });
+        let mut spec = container_spec(command, self.memory_limit);
+        self.standalone.pin_namespaces(&mut spec);
+        let networks = attachments.iter().map(|one| (&one.network, one.address));
+        let mut sandbox = Sandbox::new(hostname(command).to_owned(), networks);
+        sandbox.namespaces = self.standalone.namespaces(&spec).map_err(|error| failed(&error))?;
         sandbox.files = mounts(node, command, relays).map_err(|error| failed(&error))?;
-        let spec = container_spec(command, self.memory_limit);
         let image = ImageConfiguration::default();
         let wanted = CreateParams {
             id: &command.id,
@@ -143,13 +148,8 @@ impl CommandRunner {
             sandbox: &sandbox,
             console_size: (0, 0),
         };
-        let interface = |(network, address): (&net::Network, Ipv4Addr)| net::AttachRequest {
-            network: network.clone(),
-            address,
-            mtu: None,
-            settings: net::InterfaceSettings::default(),
-        };
-        let interfaces: Vec<net::AttachRequest> = own.map(interface).into_iter().collect();
+        let interfaces =
+            self.standalone.interfaces(&attachments).await.map_err(|error| failed(&error))?;
         let attached = async {
             if let Some(known) = known {
                 let known = known.await.map_err(|error| StartError::Setup(error.to_string()))?;
@@ -282,25 +282,42 @@ fn is_emulated(platform: &Platform) -> bool {
         && flags.is_some_and(|flags| flags.contains('F'))
 }
 
+/// Combines a build's limits with the node's memory limit for builds, which it cannot raise.
+fn limits(mut limits: ContainerLimits, max_memory: i64) -> ContainerLimits {
+    if limits.cpu_shares == 0 {
+        limits.cpu_shares = CPU_SHARES;
+    }
+    if max_memory > 0 {
+        if !(1..=max_memory).contains(&limits.memory_bytes) {
+            limits.memory_bytes = max_memory;
+        }
+        let max_with_swap = max_memory.saturating_mul(2);
+        if !(0..=max_with_swap).contains(&limits.memory_swap_bytes) {
+            limits.memory_swap_bytes = max_with_swap;
+        }
+    }
+    limits
+}
+
 fn container_spec(command: &Command, memory_bytes: i64) -> ContainerSpec {
     let mut extra_hosts = command.extra_hosts.clone();
-    if command.network != NetworkMode::Default {
+    if matches!(command.network, NetworkMode::Host | NetworkMode::None) {
         extra_hosts.push(format!("{}={}", hostname(command), Ipv4Addr::LOCALHOST));
     }
-    let limits =
-        ContainerLimits { cpu_shares: CPU_SHARES, memory_bytes, ..ContainerLimits::default() };
     ContainerSpec {
         command: command.args.clone(),
         set_command: true,
         // A bare name unsets the variable, which BuildKit does not define. ENV can still set it.
         env: ["HOSTNAME".to_owned()].into_iter().chain(command.env.iter().cloned()).collect(),
-        limits: Some(limits),
+        limits: Some(limits(command.limits.clone(), memory_bytes)),
+        cgroup_parent: command.cgroup_parent.clone(),
         oom_score_adj: Some(OOM_SCORE_ADJ),
         working_dir: command.working_dir.clone(),
         user: command.user.clone(),
         hostname: hostname(command).to_owned(),
-        network_mode: match command.network {
-            NetworkMode::Default => String::new(),
+        network_mode: match &command.network {
+            NetworkMode::Default | NetworkMode::Named(_) => String::new(),
+            NetworkMode::Container(name) => format!("container:{name}"),
             NetworkMode::Host => "host".to_owned(),
             NetworkMode::None => "none".to_owned(),
         },

@@ -50,7 +50,10 @@ impl StandaloneContainers {
         }
         let is_here = |id: &String| lock(&self.shared.list).contains_key(id);
         for id in known.into_keys() {
-            if is_here(&id) || lock(&self.shared.creating).contains(&id) {
+            if is_here(&id)
+                || lock(&self.shared.leased).contains_key(&id)
+                || lock(&self.shared.creating).contains(&id)
+            {
                 continue;
             }
             let removal = SetContainerNetworksRequest {

@@ -88,7 +88,7 @@ pub(super) fn port_holder(container: &StandaloneContainer) -> net::PortHolder {
 
 impl StandaloneContainers {
     /// Resolves the namespaces that a spec requests.
-    pub(super) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, StandaloneError> {
+    pub(crate) fn namespaces(&self, spec: &ContainerSpec) -> Result<Namespaces, StandaloneError> {
         let namespaces = container::namespaces(spec, |name| self.pinned(name))?;
         if let Namespace::Container(id) = &namespaces.ipc
             && let Some(other) = self.find_exact(id)
@@ -108,7 +108,7 @@ impl StandaloneContainers {
 
     /// Replaces the names in `container:` modes with IDs, as Docker does, because names can be
     /// reused. Tasks get a new ID on each restart, so they are pinned by their full service name.
-    pub(super) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
+    pub(crate) fn pin_namespaces(&self, spec: &mut ContainerSpec) {
         let is_id_of = |id: &str, name: &str| {
             name.ends_with(id)
                 || crate::task::find_by_id(self.node(), name).is_some_and(|one| one.id == id)
@@ -202,7 +202,7 @@ impl StandaloneContainers {
 
     /// Applies the network state. Must succeed before a container is attached, or it would not be
     /// isolated.
-    pub(super) async fn require_network(&self) -> Result<(), StandaloneError> {
+    pub(crate) async fn require_network(&self) -> Result<(), StandaloneError> {
         let report = self.node().fabric.set_local(|| self.local()).await.map_err(|error| {
             StandaloneError::Failed(format!("cannot configure the node's network: {error}"))
         })?;
@@ -215,6 +215,11 @@ impl StandaloneContainers {
     /// Returns the desired network state of all running standalone and build containers.
     fn local(&self) -> LocalNetwork {
         let mut local = LocalNetwork::default();
+        let attachment = |entry: &network_attachment::Attachment| net::Attachment {
+            network: entry.network.id.clone(),
+            address: entry.address,
+            aliases: entry.aliases.clone(),
+        };
         for container in self.all() {
             let record = container.record();
             if !record.attached {
@@ -233,11 +238,6 @@ impl StandaloneContainers {
             let config = record.config.unwrap_or_default();
             let spec = config.spec.unwrap_or_default();
             let hostname = container::hostname(&container.id, &spec);
-            let attachment = |entry: &network_attachment::Attachment| net::Attachment {
-                network: entry.network.id.clone(),
-                address: entry.address,
-                aliases: entry.aliases.clone(),
-            };
             local.containers.push(net::Container {
                 id: container.id.clone(),
                 names: network_attachment::names(&container.id, &config.name, hostname),
@@ -268,18 +268,16 @@ impl StandaloneContainers {
                 ..net::Service::default()
             });
         }
-        for (id, address) in lock(&self.shared.leased).iter() {
+        let leases = lock(&self.shared.leased).clone();
+        for (id, record) in leases {
+            let attached = self.leased_attachments(&record);
             local.containers.push(net::Container {
-                id: id.clone(),
+                id,
                 names: Vec::new(),
                 service: String::new(),
                 dns: Vec::new(),
                 links: BTreeMap::new(),
-                attachments: vec![net::Attachment {
-                    network: self.node().fabric.network().id.clone(),
-                    address: *address,
-                    aliases: Vec::new(),
-                }],
+                attachments: attached.iter().map(attachment).collect(),
             });
         }
         local

@@ -13,7 +13,6 @@ use shoal_proto::v1::{
     ContainerConfig, ContainerNetwork, ContainerRecord, InterfaceSpec, NetworkAttachment,
     NetworkAttachmentSpec, SetContainerNetworksRequest,
 };
-use tokio::task::JoinHandle;
 
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
 use crate::node::LeaderError;
@@ -258,7 +257,7 @@ impl StandaloneContainers {
     }
 
     /// Waits until this node has received a network's configuration, and returns it.
-    async fn wait_for_network(
+    pub(super) async fn wait_for_network(
         &self,
         id: &str,
         name: &str,
@@ -285,8 +284,9 @@ impl StandaloneContainers {
         let list = lock(&self.shared.list);
         let others = list.values().filter(|one| one.id != container.id);
         let used = others.filter_map(|one| lock(&one.record).address.parse().ok());
-        let used: BTreeSet<Ipv4Addr> =
-            used.chain(lock(&self.shared.leased).values().copied()).collect();
+        let used: BTreeSet<Ipv4Addr> = used
+            .chain(lock(&self.shared.leased).values().filter_map(|one| one.address.parse().ok()))
+            .collect();
         let own = lock(&container.record).address.parse::<Ipv4Addr>().ok();
         let is_short_lived = lock(&container.record).config().auto_remove;
         let fabric = &self.node().fabric;
@@ -325,41 +325,8 @@ impl StandaloneContainers {
         Ok(address)
     }
 
-    /// Leases a node-local address to a build container. The container must not start until the
-    /// returned task has applied the network state.
-    pub(crate) fn lease_address(
-        &self,
-        container: &str,
-    ) -> Result<(Ipv4Addr, JoinHandle<Result<(), StandaloneError>>), StandaloneError> {
-        let address = {
-            let list = lock(&self.shared.list);
-            let mut leased = lock(&self.shared.leased);
-            let own = list.values().filter_map(|one| lock(&one.record).address.parse().ok());
-            let used: BTreeSet<Ipv4Addr> = own.chain(leased.values().copied()).collect();
-            let fabric = &self.node().fabric;
-            let address = fabric.free_address(&used, true).ok_or_else(|| {
-                let subnet = fabric.network().subnet;
-                StandaloneError::Failed(format!(
-                    "no free addresses in the default bridge network {subnet}"
-                ))
-            })?;
-            leased.insert(container.to_owned(), address);
-            address
-        };
-        let this = self.clone();
-        Ok((address, shoal_spawn::task(async move { this.require_network().await })))
-    }
-
-    /// Releases a container's leased address, if it has one.
-    pub(crate) async fn release_address(&self, container: &str) {
-        let returned = lock(&self.shared.leased).remove(container);
-        if returned.is_some() {
-            self.apply_network().await;
-        }
-    }
-
     /// Builds the interface requests for the given attachments.
-    pub(super) async fn interfaces(
+    pub(crate) async fn interfaces(
         &self,
         attachments: &[Attachment],
     ) -> Result<Vec<net::AttachRequest>, StandaloneError> {

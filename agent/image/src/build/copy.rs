@@ -146,7 +146,11 @@ impl CopyPlan {
     }
 
     /// Adds a directory to the plan if it does not exist (WORKDIR).
-    pub(super) fn create_dir(&mut self, path: &Path, owner: Option<(u32, u32)>) -> Result<(), CopyError> {
+    pub(super) fn create_dir(
+        &mut self,
+        path: &Path,
+        owner: Option<(u32, u32)>,
+    ) -> Result<(), CopyError> {
         let options = CopyOptions { owner, chmod: None };
         let dir_item = self.implicit_dir(&options, (self.now, 0));
         let (path, _) = self.destination(path, &dir_item)?;

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use shoal_proto::spec::platform::Platform;
-use shoal_proto::v1::{SshAgentData, Ulimit};
+use shoal_proto::v1::{ContainerLimits, SshAgentData, Ulimit};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ImageError;
@@ -92,6 +92,10 @@ pub struct Command {
     pub shm_size: u64,
     /// The container's resource limits.
     pub ulimits: Vec<Ulimit>,
+    /// The cgroup limits that the build requests.
+    pub limits: ContainerLimits,
+    /// The parent cgroup, or empty for the default.
+    pub cgroup_parent: String,
     pub(super) files: SnapshotGuard,
     pub(super) _guards: Vec<ResourceGuard>,
 }
@@ -112,7 +116,7 @@ impl Command {
 }
 
 /// The network mode of a build command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkMode {
     /// The node's default container network.
     Default,
@@ -120,6 +124,10 @@ pub enum NetworkMode {
     Host,
     /// Loopback only.
     None,
+    /// The network with this name or ID.
+    Named(String),
+    /// The network namespace of the container with this name or ID.
+    Container(String),
 }
 
 /// A mount in a build command's container.

@@ -210,7 +210,7 @@ pub(crate) fn read_config(
 ) -> Result<(ImageConfiguration, Vec<Digest>), ManifestError> {
     check_limit("bytes", bytes.len(), MAX_DOCUMENT as usize)?;
     let document = super::config_json::read(bytes).map_err(json)?;
-let mut config: ImageConfiguration = serde_json::from_value(document).map_err(json)?;
+    let mut config: ImageConfiguration = serde_json::from_value(document).map_err(json)?;
     check_lengths(&config)?;
     check_limit("layers", config.rootfs().diff_ids().len(), MAX_LAYERS)?;
     let volumes =

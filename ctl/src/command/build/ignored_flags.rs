@@ -33,22 +33,6 @@ pub(super) struct IgnoredFlags {
     sbom: Option<String>,
     #[arg(long, hide = true, value_name = "ANNOTATION")]
     annotation: Vec<String>,
-    #[arg(short, long, hide = true, value_name = "SIZE")]
-    memory: Option<String>,
-    #[arg(long, hide = true, value_name = "SIZE", allow_hyphen_values = true)]
-    memory_swap: Option<String>,
-    #[arg(short, long, hide = true, value_name = "WEIGHT")]
-    cpu_shares: Option<String>,
-    #[arg(long, hide = true, value_name = "MICROSECONDS")]
-    cpu_period: Option<String>,
-    #[arg(long, hide = true, value_name = "MICROSECONDS")]
-    cpu_quota: Option<String>,
-    #[arg(long, hide = true, value_name = "CPUS")]
-    cpuset_cpus: Option<String>,
-    #[arg(long, hide = true, value_name = "NODES")]
-    cpuset_mems: Option<String>,
-    #[arg(long, hide = true, value_name = "GROUP")]
-    cgroup_parent: Option<String>,
     #[arg(long, hide = true, value_name = "OPTION")]
     security_opt: Vec<String>,
 }
@@ -63,16 +47,6 @@ impl IgnoredFlags {
         let is_wanted = |attestation: &Option<String>| {
             !matches!(attestation.as_deref(), None | Some("false" | ""))
         };
-        let limits = [
-            &self.memory,
-            &self.memory_swap,
-            &self.cpu_shares,
-            &self.cpu_period,
-            &self.cpu_quota,
-            &self.cpuset_cpus,
-            &self.cpuset_mems,
-            &self.cgroup_parent,
-        ];
         let all = [
             (
                 self.builder.as_deref().is_some_and(|name| !matches!(name, "" | "default")),
@@ -88,11 +62,6 @@ impl IgnoredFlags {
                 "--attest, --provenance and --sbom have no effect: attestations are not generated",
             ),
             (!self.annotation.is_empty(), "--annotation has no effect: use --label instead"),
-            (
-                limits.into_iter().any(Option::is_some),
-                "memory and CPU limits have no effect on builds: steps have a low CPU weight, and \
-                 the agent's build-memory setting limits their memory",
-            ),
             (
                 !self.security_opt.is_empty(),
                 "--security-opt has no effect: use RUN --security=insecure together with --allow",
@@ -121,6 +90,6 @@ mod tests {
             notes("build --rm --force-rm --provenance=false --sbom false --builder default"),
             0
         );
-        assert_eq!(notes("build --memory 1g -c 512 --squash --provenance mode=max"), 3);
+        assert_eq!(notes("build --squash --sbom true --provenance mode=max"), 2);
     }
 }

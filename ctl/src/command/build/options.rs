@@ -27,6 +27,7 @@ use super::run::{Destination, Job, Outcome, build};
 use super::secret::{self, SecretOption};
 use crate::cli::platform::platform;
 use crate::client::Client;
+use crate::command::container::limits::Limits;
 use crate::command::container::options::{self, build_args, pairs};
 use crate::command::image::push::push_as;
 use crate::host::atomic_file::AtomicFile;
@@ -103,8 +104,8 @@ pub(super) struct Options {
     /// Set the build method; "check" is equivalent to --check
     #[arg(long, hide = true, value_parser = ["build", "check"], default_value = "build")]
     call: String,
-    /// Set the network mode for RUN instructions
-    #[arg(long, value_name = "NETWORK", value_parser = ["", "default", "none", "host"], default_value = "")]
+    /// Network for RUN instructions: default, host, none, container:NAME or a network
+    #[arg(long, value_name = "NETWORK", default_value = "", hide_default_value = true)]
     network: String,
     /// Add an /etc/hosts entry for RUN instructions; "host-gateway" resolves to the node
     #[arg(long, value_name = "NAME:ADDRESS")]
@@ -124,6 +125,11 @@ pub(super) struct Options {
     /// Write the image names, ID and digest to a JSON file
     #[arg(long, value_name = "FILE")]
     metadata_file: Option<PathBuf>,
+    /// Parent cgroup for RUN instructions
+    #[arg(long, value_name = "GROUP")]
+    cgroup_parent: Option<String>,
+    #[command(flatten)]
+    limits: Limits,
     #[command(flatten)]
     ignored: IgnoredFlags,
 }
@@ -238,6 +244,8 @@ impl Options {
             source_date_epoch: epoch(&args)?,
             shm_size_bytes: self.shm_size.0,
             ulimits: self.ulimit.clone(),
+            limits: (!self.limits.is_empty()).then(|| self.limits.to_proto()),
+            cgroup_parent: self.cgroup_parent.clone().unwrap_or_default(),
             entitlements,
             check: self.check || self.call == "check",
             args,

@@ -6,7 +6,7 @@ use shoal_proto::v1::{BlockIo, ContainerLimits, DeviceLimit};
 
 /// Resource limit flags.
 #[derive(Debug, Default, PartialEq, Args)]
-pub(super) struct Limits {
+pub(in crate::command) struct Limits {
     /// Memory limit (e.g. "512m")
     #[arg(short, long, value_name = "SIZE", value_parser = bytes)]
     memory: Option<i64>,
@@ -109,11 +109,11 @@ fn rate(text: &str) -> Result<DeviceLimit, String> {
 
 impl Limits {
     /// Returns whether no flag is set. An explicit 0 counts as set.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::command) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub(super) fn to_proto(&self) -> ContainerLimits {
+    pub(in crate::command) fn to_proto(&self) -> ContainerLimits {
         ContainerLimits {
             memory_bytes: self.memory.unwrap_or_default(),
             memory_swap_bytes: self.memory_swap.unwrap_or_default(),

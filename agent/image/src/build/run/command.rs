@@ -256,7 +256,11 @@ impl StageBuilder<'_> {
             (Network::Host, "host") => NetworkMode::Host,
             (Network::Host, _) if allowed("network.host") => NetworkMode::Host,
             (Network::Host, _) => return Err(refuse("--network=host", "network.host")),
-            (Network::Default, _) => NetworkMode::Default,
+            (Network::Default, "" | "default" | "bridge") => NetworkMode::Default,
+            (Network::Default, name) => match name.strip_prefix("container:") {
+                Some(container) => NetworkMode::Container(container.to_owned()),
+                None => NetworkMode::Named(name.to_owned()),
+            },
         })
     }
 
@@ -466,6 +470,8 @@ impl StageBuilder<'_> {
             extra_hosts: spec.extra_hosts.iter().map(|host| extra_host(host)).collect(),
             shm_size: spec.shm_size_bytes,
             ulimits: spec.ulimits.clone(),
+            limits: spec.limits.clone().unwrap_or_default(),
+            cgroup_parent: spec.cgroup_parent.clone(),
             files,
             _guards: held,
         })

@@ -91,7 +91,9 @@ pub(in crate::build) fn exposure(command: &Command) -> Option<&'static str> {
     if command.is_insecure {
         // The command could create any device node, and layers must not contain host devices.
         Some("the command was privileged")
-    } else if command.network == NetworkMode::Host || command.mounts.iter().any(is_shared) {
+    } else if matches!(command.network, NetworkMode::Host | NetworkMode::Container(_))
+        || command.mounts.iter().any(is_shared)
+    {
         Some("the command could reach an external socket")
     } else {
         None

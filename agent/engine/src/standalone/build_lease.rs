@@ -1,0 +1,88 @@
+//! Addresses of build steps. A lease exists only in memory, so after a crash the managers release
+//! its address like that of a removed container.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use shoal_proto::v1::{
+    ContainerConfig, ContainerNetwork, ContainerRecord, SetContainerNetworksRequest,
+};
+
+use super::{Attachment, StandaloneContainers, StandaloneError, lock};
+use crate::container;
+
+impl StandaloneContainers {
+    /// Leases an address on a cluster network, or else on the node-local network. The container
+    /// must not start before [`Self::require_network`] succeeds. Call [`Self::release_address`]
+    /// even if this fails.
+    pub(crate) async fn lease_address(
+        &self,
+        id: &str,
+        network: Option<&str>,
+    ) -> Result<Vec<Attachment>, StandaloneError> {
+        let join = |name: &str| ContainerNetwork {
+            network: name.to_owned(),
+            ..ContainerNetwork::default()
+        };
+        let config = ContainerConfig {
+            name: format!("build-{}", container::short_id(id)),
+            networks: network.map(join).into_iter().collect(),
+            ..ContainerConfig::default()
+        };
+        let mut record = ContainerRecord {
+            id: id.to_owned(),
+            config: Some(config),
+            attached: true,
+            ..ContainerRecord::default()
+        };
+        let Some(name) = network else {
+            self.lease_local_address(&mut record)?;
+            return Ok(self.leased_attachments(&record));
+        };
+        // Register first, or the manager sync could release the new address as abandoned.
+        lock(&self.shared.leased).insert(id.to_owned(), record.clone());
+        record.networks = self.allocate_attachments(&record).await?;
+        lock(&self.shared.leased).insert(id.to_owned(), record.clone());
+        for allocated in &record.networks {
+            self.wait_for_network(&allocated.network_id, name).await?;
+        }
+        Ok(self.leased_attachments(&record))
+    }
+
+    fn lease_local_address(&self, record: &mut ContainerRecord) -> Result<(), StandaloneError> {
+        let list = lock(&self.shared.list);
+        let mut leased = lock(&self.shared.leased);
+        let own = list.values().filter_map(|one| lock(&one.record).address.parse().ok());
+        let used: BTreeSet<Ipv4Addr> =
+            own.chain(leased.values().filter_map(|one| one.address.parse().ok())).collect();
+        let fabric = &self.node().fabric;
+        let address = fabric.free_address(&used, true).ok_or_else(|| {
+            let subnet = fabric.network().subnet;
+            StandaloneError::Failed(format!(
+                "no free addresses in the default bridge network {subnet}"
+            ))
+        })?;
+        record.address = address.to_string();
+        leased.insert(record.id.clone(), record.clone());
+        Ok(())
+    }
+
+    pub(super) fn leased_attachments(&self, record: &ContainerRecord) -> Vec<Attachment> {
+        self.current_attachments(record).into_iter().filter_map(|(_, entry)| entry).collect()
+    }
+
+    /// Releases a container's leased address, if it has one.
+    pub(crate) async fn release_address(&self, id: &str) {
+        let Some(record) = lock(&self.shared.leased).remove(id) else { return };
+        self.apply_network().await;
+        if !record.config().networks.is_empty() {
+            let removal = SetContainerNetworksRequest {
+                container_id: record.id,
+                ..SetContainerNetworksRequest::default()
+            };
+            if self.node().leader_client.set_container_networks(&removal).await.is_err() {
+                self.shared.sync_needed.notify_one();
+            }
+        }
+    }
+}
