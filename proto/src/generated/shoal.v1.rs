@@ -10479,7 +10479,7 @@ pub struct BuildSpec {
     /// Pull base images even if they exist locally.
     #[prost(bool, tag = "15")]
     pub pull: bool,
-    /// Network mode for RUN steps: "", "default", "host" or "none".
+    /// Network for RUN steps: "", "default", "host", "none", "container:NAME" or a network's name.
     #[prost(string, tag = "16")]
     pub network: ::prost::alloc::string::String,
     /// Extra /etc/hosts entries as "HOST:ADDRESS". The address may be "host-gateway".
@@ -10498,6 +10498,12 @@ pub struct BuildSpec {
     pub shm_size_bytes: u64,
     #[prost(message, repeated, tag = "22")]
     pub ulimits: ::prost::alloc::vec::Vec<Ulimit>,
+    /// Limits for each RUN step. The node's `build-memory` setting caps the memory limit.
+    #[prost(message, optional, tag = "31")]
+    pub limits: ::core::option::Option<ContainerLimits>,
+    /// Parent cgroup of RUN steps.
+    #[prost(string, tag = "32")]
+    pub cgroup_parent: ::prost::alloc::string::String,
     /// Entitlements granted to RUN steps: "security.insecure", "network.host".
     #[prost(string, repeated, tag = "23")]
     pub entitlements: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
