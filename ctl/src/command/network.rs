@@ -98,6 +98,9 @@ pub(crate) struct Connect {
     /// MAC address [default: derived from the IP address]
     #[arg(long, value_name = "MAC", default_value = "", hide_default_value = true)]
     mac_address: String,
+    /// Add an alias for another container (CONTAINER[:ALIAS])
+    #[arg(long, value_name = "CONTAINER")]
+    link: Vec<String>,
     /// Add a link-local address, which is not advertised to other containers
     #[arg(long, value_name = "ADDRESS")]
     link_local_ip: Vec<IpAddr>,
@@ -271,6 +274,8 @@ pub(super) async fn run(client: &mut Client, command: Command) -> anyhow::Result
                 aliases: connect.alias,
                 address6: connect.ip6,
                 interface,
+                links: connect.link,
+                ..ContainerNetwork::default()
             };
             let request =
                 ConnectNetworkRequest { container: connect.container, network: Some(network) };

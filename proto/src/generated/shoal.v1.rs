@@ -21657,6 +21657,10 @@ pub struct ContainerConfig {
     /// Docker's inspect format repeats them.
     #[prost(string, tag = "15")]
     pub docker_settings: ::prost::alloc::string::String,
+    /// Name of the network that comes first in `networks` if it is connected while the container is
+    /// stopped. The container need not be on it.
+    #[prost(string, tag = "83")]
+    pub primary_network: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ContainerConfig {
     const NAME: &'static str = "ContainerConfig";
@@ -21689,6 +21693,15 @@ pub struct ContainerNetwork {
     /// Other interface options. The MAC address is taken from `mac_address`.
     #[prost(message, optional, tag = "6")]
     pub interface: ::core::option::Option<InterfaceSpec>,
+    /// Aliases for other containers, as NAME\[:ALIAS\]. They last while this network is connected.
+    #[prost(string, repeated, tag = "83")]
+    pub links: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Driver options that have no effect. Informational only: Docker's inspect format repeats them.
+    #[prost(btree_map = "string, string", tag = "84")]
+    pub unused_options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 impl ::prost::Name for ContainerNetwork {
     const NAME: &'static str = "ContainerNetwork";

@@ -69,7 +69,8 @@ fn sysctls(text: &str) -> Result<Vec<(String, String)>, InterfaceError> {
         }
         _ => Err(InterfaceError::Sysctl(text.to_owned())),
     };
-    text.split(',').map(parse_entry).collect()
+    // Docker's CLI converts the value of `--network` to lower case.
+    text.replace(".ifname.", ".IFNAME.").split(',').map(parse_entry).collect()
 }
 
 /// Validates interface settings.
@@ -97,7 +98,7 @@ mod tests {
             let mut interface = InterfaceSpec::default();
             set(&mut interface, option, value).map(|()| interface)
         };
-        let some = "net.ipv4.conf.IFNAME.log_martians=1,net.ipv6.conf.IFNAME.mtu=1300";
+        let some = "net.ipv4.conf.IFNAME.log_martians=1,net.ipv6.conf.ifname.mtu=1300";
         assert_eq!(read(SYSCTLS, some).unwrap().sysctls.len(), 2);
         for text in ["", "net.ipv4.ip_forward=1", "kernel.IFNAME.x=1", "net.ipv4.conf.IFNAME.x"] {
             assert!(read(SYSCTLS, text).is_err(), "{text}");

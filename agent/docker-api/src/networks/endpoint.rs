@@ -1,6 +1,7 @@
 //! Connects existing containers to networks, and disconnects them.
 
 use axum::extract::{Path, State};
+use http::StatusCode;
 use serde::Deserialize;
 use shoal_docker::mapping::container::network::Endpoint;
 use shoal_proto::v1::{ConnectNetworkRequest, DisconnectNetworkRequest, Network};
@@ -15,7 +16,6 @@ use crate::response::Json;
 pub(super) struct ConnectRequest {
     container: String,
     endpoint_config: Endpoint,
-    force: bool,
 }
 
 /// Resolves an ID, because containers refer to networks by name. A worker can join a cluster
@@ -31,21 +31,20 @@ pub(super) async fn connect(
     Path(network): Path<String>,
     Json(body): Json<ConnectRequest>,
 ) -> Result<()> {
-    if body.endpoint_config.has_links() {
-        return Err(ApiError::unsupported(
-            "adding links to a container",
-            "give the other container an alias",
-        ));
-    }
     let name = name_of(&api, &network).await?;
     let request = ConnectNetworkRequest {
         container: body.container,
         network: Some(body.endpoint_config.into_proto(name)?),
     };
-    api.client.containers.connect_network(request).await?;
-    Ok(())
+    match api.client.containers.connect_network(request).await {
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            Err(ApiError::new(StatusCode::FORBIDDEN, status.message()))
+        }
+        connected => Ok(connected.map(drop)?),
+    }
 }
 
+/// `Force` makes no difference, because no endpoint outlives its container.
 pub(super) async fn disconnect(
     State(mut api): State<Api>,
     Path(network): Path<String>,
@@ -55,8 +54,6 @@ pub(super) async fn disconnect(
         container: body.container,
         network: name_of(&api, &network).await?,
     };
-    match api.client.containers.disconnect_network(request).await {
-        Err(status) if !(body.force && status.code() == Code::NotFound) => Err(status.into()),
-        _ => Ok(()),
-    }
+    api.client.containers.disconnect_network(request).await?;
+    Ok(())
 }

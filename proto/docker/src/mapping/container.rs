@@ -164,7 +164,13 @@ impl CreateRequest {
 
     /// Returns the references to other containers. Pass each to [`Self::resolve`].
     pub fn take_references(&mut self) -> Vec<Reference> {
-        take(&mut self.settings.pending.references)
+        let mut references = take(&mut self.settings.pending.references);
+        // The CLI repeats the links of an endpoint, whose targets need not exist yet.
+        references.retain(|one| match one.kind {
+            ReferenceKind::Link { .. } => !self.networking.links_to(&one.container),
+            ReferenceKind::Volumes { .. } => true,
+        });
+        references
     }
 
     /// Adds a link to the container `other`, or the mounts inherited from it.
@@ -192,9 +198,11 @@ impl CreateRequest {
         if pending.network_disabled {
             spec.network_mode = "none".to_owned();
         } else {
-            config.networks = self.networking.apply(&mut spec, &pending.network_mode, known)?;
+            self.networking.apply(&mut config, &mut spec, &pending.network_mode, known)?;
         }
-        if let Some(first) = config.networks.first_mut().filter(|one| one.mac_address.is_empty()) {
+        if let Some(first) = config.networks.first_mut().filter(|one| one.mac_address.is_empty())
+            && (config.primary_network.is_empty() || config.primary_network == first.network)
+        {
             first.mac_address = pending.mac_address;
         }
         Ok(ContainerConfig { name, spec: Some(spec), ..config })

@@ -110,7 +110,10 @@ impl Settings {
     /// Shows the fields. Those in `sent`, which comes from [`to_repeat`], take precedence.
     pub(super) fn show(&self, tables: &[&[Field]], sent: &Json) -> Value {
         let fields = rows(tables).filter_map(|row| {
-            let value = match (sent.get(row.name), row.show.map(|show| show(self))) {
+            let value = match (
+                sent.get(row.name).filter(|_| row.is_repeated),
+                row.show.map(|show| show(self)),
+            ) {
                 // Templates can iterate over a null list, but not over nil.
                 (Some(Json::Null), Some(own)) if own.is_list() => Value::Nothing(Nothing::List),
                 (Some(sent), _) => sent.into(),

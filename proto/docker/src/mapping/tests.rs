@@ -16,8 +16,8 @@ use crate::inspect_json;
 
 /// Fields that the body of a create request cannot set, by message.
 const NOT_IN_CONTAINER: &[(&str, &str)] = &[
-    // The name is in the query string, and `docker_settings` is a copy of parts of the request.
-    ("ContainerConfig", "name docker_settings service_id service_name"),
+    // `docker_settings` is a copy of parts of the request.
+    ("ContainerConfig", "docker_settings service_id service_name"),
     // `Cmd` implies `set_args`, and `security` has the option `no-new-privileges`.
     ("ContainerSpec", "set_args no_new_privileges payloads post_start pre_stop name"),
     // `inherited` results from `VolumesFrom`, and depends on the other container.
@@ -96,7 +96,7 @@ fn create(body: &Json) -> ContainerConfig {
         let summary = Some(ContainerSummary { name, ..Default::default() });
         request.resolve(reference, InspectContainerResponse { summary, ..Default::default() });
     }
-    request.into_config(String::new(), &[]).unwrap()
+    request.into_config("app".to_owned(), &[]).unwrap()
 }
 
 /// Inspects a stopped container, and builds a create request from the response.

@@ -39,11 +39,7 @@ pub(super) const FIELDS: &[Field] = &[
         store(&mut to.pending.anonymous_volumes, json, |set: Set| Ok(set.into_keys().collect()))
     }),
     field!("WorkingDir", spec.working_dir),
-    Field::new(
-        "Entrypoint",
-        |from| Value::list_or_null(from.spec.command.clone()),
-        read_entrypoint,
-    ),
+    Field::new("Entrypoint", show_entrypoint, read_entrypoint),
     field!("Labels", spec.labels),
     field!("StopSignal", spec.stop_signal, optional),
     field!("StopTimeout", spec.stop_grace_period, show_stop_timeout, read_stop_timeout),
@@ -110,6 +106,14 @@ fn read_env(env: Vec<String>) -> Result<Vec<String>> {
 
 fn read_image(image: String) -> Result<String> {
     if image.is_empty() { Err(RequestError::invalid("no image specified")) } else { Ok(image) }
+}
+
+fn show_entrypoint(from: &Settings) -> Value {
+    match strings(&from.image["Entrypoint"]).is_empty() {
+        true => Value::list_or_null(from.spec.command.clone()),
+        // In a create request, null would restore an entrypoint that was cleared.
+        false => from.spec.command.clone().into(),
+    }
 }
 
 fn read_entrypoint(to: &mut Settings, json: &Json) -> Result<()> {

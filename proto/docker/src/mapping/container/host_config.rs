@@ -44,7 +44,7 @@ pub(super) const FIELDS: &[Field] = &[
     field!("ExtraHosts", spec.extra_hosts, show_extra_hosts, read_extra_hosts),
     field!("GroupAdd", spec.group_add, Value::list_or_null),
     field!("IpcMode", spec.ipc_mode, |mode| or(&mode, "private")),
-    Field::new("Links", show_links, read_links).repeated(),
+    Field::new("Links", show_links, read_links),
     field!("OomScoreAdj", spec.oom_score_adj, |score| score.unwrap_or(0).into(), read_oom_score),
     field!("PidMode", spec.pid_mode),
     field!("Privileged", spec.privileged),
@@ -173,6 +173,11 @@ fn read_links(to: &mut Settings, json: &Json) -> Result<()> {
     for text in value::<Vec<String>>(json)? {
         let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
         let alias = alias.rsplit('/').next().unwrap_or(alias).to_owned();
+        // The target of an inspected link may be gone, which must not fail the recreation.
+        if let Some(name) = name.strip_prefix('/') {
+            to.spec.links.push(format!("{alias}={name}"));
+            continue;
+        }
         let kind = ReferenceKind::Link { alias };
         to.pending.references.push(Reference { container: name.to_owned(), kind });
     }
@@ -198,7 +203,8 @@ fn read_log(log: LogConfig) -> Result<Option<LogDriver>> {
 
 fn show_network_mode(from: &Settings) -> Value {
     let first = from.config.networks.first().map_or("default", |first| &first.network);
-    or(&from.spec.network_mode, first)
+    let primary = from.config.primary_network.as_str();
+    or(&from.spec.network_mode, if primary.is_empty() { first } else { primary })
 }
 
 fn show_extra_hosts(hosts: Vec<String>) -> Value {

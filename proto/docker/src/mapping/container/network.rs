@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::Deserialize;
-use shoal_proto::net::interface;
+use shoal_proto::net::interface::{self, InterfaceError};
 use shoal_proto::spec::namespace::NamespaceMode;
-use shoal_proto::v1::{ContainerNetwork, ContainerSpec, ContainerSummary, InterfaceSpec, Network};
+use shoal_proto::v1::{
+    ContainerConfig, ContainerNetwork, ContainerSpec, ContainerSummary, InterfaceSpec, Network,
+};
 
 use crate::request::{RequestError, Result};
 use crate::{Value, object};
@@ -40,14 +42,21 @@ struct Addresses {
 }
 
 impl NetworkingConfig {
-    /// Sets the network mode and the links in `spec`, and returns the networks to join. The network
-    /// that `mode` names comes first.
+    /// Returns whether an endpoint links to the container `other`.
+    pub(super) fn links_to(&self, other: &str) -> bool {
+        let mut links = self.endpoints_config.values().flat_map(|endpoint| &endpoint.links);
+        links.any(|link| link.split(':').next() == Some(other))
+    }
+
+    /// Sets the network mode in `spec` and the networks in `config`. As in Docker, a network that
+    /// only `mode` names is joined only if there are no endpoints.
     pub(super) fn apply(
         self,
+        config: &mut ContainerConfig,
         spec: &mut ContainerSpec,
         mode: &str,
         known: &[Network],
-    ) -> Result<Vec<ContainerNetwork>> {
+    ) -> Result<()> {
         let name_of = |text: &str| match text {
             "" | "default" => "bridge".to_owned(),
             text => Network::find(known, text).map_or(text, Network::name).to_owned(),
@@ -55,38 +64,31 @@ impl NetworkingConfig {
         let mut endpoints: BTreeMap<String, Endpoint> =
             self.endpoints_config.into_iter().map(|(name, one)| (name_of(&name), one)).collect();
         let first = name_of(mode);
-        if endpoints.is_empty() || !matches!(mode, "" | "default") {
+        let is_exclusive = NamespaceMode::parse(&first).replaces_networks();
+        if endpoints.is_empty() || is_exclusive {
             endpoints.entry(first.clone()).or_default();
         }
         let (count, mut networks) = (endpoints.len(), Vec::new());
         for (name, endpoint) in endpoints {
-            for link in &endpoint.links {
-                let (other, alias) = link.split_once(':').unwrap_or((link, link));
-                spec.links.push(format!("{alias}={other}"));
-            }
             if !NamespaceMode::parse(&name).replaces_networks() {
                 networks.push(endpoint.into_proto(name)?);
             } else if count == 1 {
                 spec.network_mode = name;
             } else {
-                return Err(exclusive_mode(&name));
+                let message = format!("{name} must be a container's only network");
+                return Err(RequestError::invalid(message));
             }
         }
         networks.sort_by_key(|network| network.network != first);
-        Ok(networks)
+        config.networks = networks;
+        if !is_exclusive && !matches!(mode, "" | "default") {
+            config.primary_network = first;
+        }
+        Ok(())
     }
-}
-
-fn exclusive_mode(name: &str) -> RequestError {
-    RequestError::invalid(format!("{name} must be a container's only network, from its creation"))
 }
 
 impl Endpoint {
-    /// Returns whether the settings include links, which only a create request may have.
-    pub fn has_links(&self) -> bool {
-        !self.links.is_empty()
-    }
-
     /// Returns whether the MAC address is the one that Shoal derived from the previous IP address.
     fn has_derived_mac(&self) -> bool {
         self.ip_address.parse::<Ipv4Addr>().is_ok_and(|address| {
@@ -98,11 +100,8 @@ impl Endpoint {
     /// Converts the settings for the network with the name `network`.
     ///
     /// # Errors
-    /// Fails if `network` is a network mode, or if a driver option is invalid.
+    /// Fails if the value of a driver option is invalid.
     pub fn into_proto(mut self, network: String) -> Result<ContainerNetwork> {
-        if NamespaceMode::parse(&network).replaces_networks() {
-            return Err(exclusive_mode(&network));
-        }
         // The next container to get the previous IP address would have the same MAC address.
         if self.has_derived_mac() {
             self.mac_address.clear();
@@ -112,11 +111,18 @@ impl Endpoint {
             link_local: self.ipam_config.link_local_ips,
             ..InterfaceSpec::default()
         };
-        for (name, value) in &self.driver_opts {
-            interface::set(&mut interface, name, value)
-                .map_err(|error| RequestError::invalid(format!("{name}: {error}")))?;
+        let mut unused_options = BTreeMap::new();
+        for (name, value) in self.driver_opts {
+            match interface::set(&mut interface, &name, &value) {
+                Ok(()) => {}
+                // Docker's built-in drivers also ignore the options of other drivers.
+                Err(InterfaceError::UnknownOption) => drop(unused_options.insert(name, value)),
+                Err(error) => return Err(RequestError::invalid(format!("{name}: {error}"))),
+            }
         }
         Ok(ContainerNetwork {
+            links: self.links,
+            unused_options,
             network,
             address: self.ipam_config.ipv4_address,
             address6: self.ipam_config.ipv6_address,
@@ -131,10 +137,12 @@ impl Endpoint {
 pub(crate) fn show(
     wanted: &ContainerNetwork,
     container: &ContainerSummary,
-) -> [(&'static str, Value); 4] {
+) -> [(&'static str, Value); 5] {
     let interface = wanted.interface.clone().unwrap_or_default();
     let options = interface::options(&interface).into_iter();
-    let options = options.map(|(name, value)| (name.to_owned(), Value::Text(value)));
+    let options = options.map(|(name, value)| (name.to_owned(), value));
+    let options = options.chain(wanted.unused_options.clone());
+    let options = options.map(|(name, value)| (name, Value::Text(value)));
     let is_dynamic =
         wanted.address.is_empty() && wanted.address6.is_empty() && interface.link_local.is_empty();
     let addresses = object! {
@@ -146,6 +154,7 @@ pub(crate) fn show(
     let names = [&container.name].into_iter().chain(aliases).map(String::as_str);
     [
         ("IPAMConfig", if is_dynamic { Value::NIL } else { addresses }),
+        ("Links", Value::list_or_null(wanted.links.clone())),
         ("GwPriority", interface.gateway_priority.into()),
         ("DriverOpts", Value::Map(options.collect())),
         ("DNSNames", names.chain(container.id.get(..12)).collect::<Vec<_>>().into()),
