@@ -29,6 +29,7 @@ network/restart Agent restarts
 cluster/ingress HTTP ingress
 cluster/hostile HTTP ingress
 cluster/move Volume moves
+cluster/migrate Migration from Docker
 cluster/backup Volume backups
 host/syslog Logs and metrics
 host/metrics Logs and metrics

@@ -17,6 +17,7 @@ mod host_path_backups;
 mod hosts;
 mod ingress_updates;
 mod laptop;
+mod migration;
 mod move_faults;
 mod other_platforms;
 mod outage_alerts;

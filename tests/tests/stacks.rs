@@ -2,6 +2,7 @@
 
 pub(crate) mod build_on_deploy;
 pub(crate) mod compose_attributes;
+mod cutover;
 pub(crate) mod deploy_progress;
 pub(crate) mod examples;
 pub(crate) mod project_files;

@@ -9,6 +9,7 @@
 //! - `hostile`: the HTTP ingress under 1,000 hostile connections.
 //! - `dashboard`: the first load, a million log lines, and 500 nodes with 10,000 tasks.
 //! - `move`: moving a 1 GB volume, compared with rsync.
+//! - `migrate`: the downtime of moving a project with a 1 GB volume from Docker.
 //! - `agents`: 50 real agents with 1,000 containers.
 //!
 //! Runs are interleaved and medians are reported. A missed target does not fail the run. Run all
@@ -20,6 +21,7 @@ mod agents;
 mod concurrent_pulls;
 mod dashboard;
 mod ingress;
+mod migration;
 mod rollout;
 mod swarm;
 mod volume_backup;
@@ -60,6 +62,9 @@ fn main() {
     }
     if is_selected("move") {
         volume_move::measure(runs);
+    }
+    if is_selected("migrate") {
+        migration::measure(runs);
     }
     if is_selected("backup") {
         volume_backup::measure(runs);
