@@ -18,6 +18,7 @@ from pathlib import Path
 LAYERS = {
     "manager/core/src": "clock_random text store"
     " < name lookup settings upgrade revision placement colocation cron_schedule encryption ingress"
+    " cutover"
     " edge host_features host_firewall network_change network_path node_shutdown payload_version raft_membership"
     " < volume allocator scheduler orchestrator volume_operation alert control_loops"
     " < image secrets_configs network node standalone_container deploy stack_history"

@@ -108,6 +108,7 @@ async fn measure_commits(raft: &Raft, clients: u64) -> (f64, f64) {
                         removing: false,
                         reserved: Default::default(),
                         rollout: None,
+                        cutover: None,
                     }
                     .into();
                     let commit = raft.propose(vec![Change::Put { expected, object }]).await;

@@ -109,6 +109,7 @@ impl Drop for Dockerd {
         self.daemon.iter_mut().chain([&mut self.containerd]).for_each(terminate);
         let mut find = Command::new("find");
         find.args(["/sys/fs/cgroup", "-depth", "-type", "d", "-path"]);
-        let _ = find.arg(format!("*/{}*", self.cgroup())).args(["-exec", "rmdir", "{}", ";"]).output();
+        let _ =
+            find.arg(format!("*/{}*", self.cgroup())).args(["-exec", "rmdir", "{}", ";"]).output();
     }
 }

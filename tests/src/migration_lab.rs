@@ -98,7 +98,8 @@ impl MigrationLab {
     }
 
     fn query(&self, sql: &str) -> String {
-        let run = || Output::of(self.agent.host.command_outside("chroot").args(self.psql()).arg(sql));
+        let run =
+            || Output::of(self.agent.host.command_outside("chroot").args(self.psql()).arg(sql));
         until("the database responds", run, |done| done.code == 0).stdout
     }
 
@@ -127,7 +128,8 @@ impl MigrationLab {
     /// overlapped. Returns the engines that have stopped it, according to the anonymous volume.
     pub fn assert_served_by(&self, engine: &str) -> String {
         let host = &self.agent.host;
-        let ask = || Output::of(host.command_outside("python3").args(["-c", UDP_CLIENT, host.address()]));
+        let ask =
+            || Output::of(host.command_outside("python3").args(["-c", UDP_CLIENT, host.address()]));
         let answer = until("the UDP port answers", ask, |done| done.code == 0).stdout;
         let (serving, stops) = answer.split_once(':').unwrap();
         assert_eq!(serving, engine);

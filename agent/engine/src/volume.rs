@@ -7,6 +7,7 @@
 mod anonymous;
 mod external_data;
 mod external_mount;
+mod host_copy;
 mod identity;
 pub(crate) mod local_copies;
 mod location;
@@ -37,13 +38,15 @@ pub(crate) use anonymous::is_by_name;
 use anonymous::{TARGET, is_anonymous};
 pub use external_mount::unmount_volumes;
 use external_mount::{Mounts, detach};
+pub(crate) use host_copy::HostCopy;
 use options::requested_options;
 pub(crate) use project_files::MAX_RECORD_BYTES;
 use records::{CopyError, Records};
 use references::VolumeRefs;
 
 const LABELS: &str = "labels.json";
-/// Name prefix of a removed volume's directory while its files are being deleted.
+/// Name prefix of a removed volume's directory while its files are being deleted, and of an
+/// unfinished [`HostCopy`].
 const TRASH_PREFIX: &str = ".gone-";
 /// Subdirectory that holds a volume's data or serves as its mount point.
 const DATA_DIR: &str = "_data";
@@ -91,6 +94,10 @@ pub enum VolumeError {
     Name(String),
     #[error("no such volume: {0}")]
     Missing(String),
+    #[error("volume {0} already exists; delete it and its data with \"ctl volume rm {0}\"")]
+    Exists(String),
+    #[error("cannot copy {}: {error}", path.display())]
+    HostCopy { path: PathBuf, error: io::Error },
     #[error("volume {name} is in use by {}; remove those containers first", users.join(", "))]
     InUse { name: String, users: Vec<String> },
     #[error("{}: {source}", path.display())]
@@ -365,14 +372,7 @@ impl Volumes {
         name: &str,
         users: impl FnOnce() -> Result<Vec<String>, VolumeError>,
     ) -> Result<(), VolumeError> {
-        // Skip names left by earlier removals that failed.
-        let trash = loop {
-            let number = self.trash_counter.fetch_add(1, Ordering::Relaxed);
-            let trash = self.dir.join(format!("{TRASH_PREFIX}{number}"));
-            if fs::symlink_metadata(&trash).is_err() {
-                break trash;
-            }
-        };
+        let trash = self.unused_trash_dir();
         let (identity, recorded) = {
             let _changing = self.changing();
             self.find(name)?;
@@ -393,6 +393,18 @@ impl Volumes {
         remove_tree(&trash).map_err(|source| VolumeError::Files { path: trash, source })?;
         // On a full disk, the tombstone fits only now.
         recorded.or_else(|_| self.add_tombstone(&identity)).map_err(self.failed(name))
+    }
+
+    /// Returns a path for a directory that the next start of the agent deletes.
+    fn unused_trash_dir(&self) -> PathBuf {
+        // Skip names left by earlier removals that failed.
+        loop {
+            let number = self.trash_counter.fetch_add(1, Ordering::Relaxed);
+            let trash = self.dir.join(format!("{TRASH_PREFIX}{number}"));
+            if fs::symlink_metadata(&trash).is_err() {
+                return trash;
+            }
+        }
     }
 
     /// Syncs the creation or removal of a volume to disk.

@@ -263,6 +263,7 @@ fn state(summary: &StackSummary) -> String {
     let rollout =
         stack.and_then(|stack| stack.rollout.as_ref()).filter(|_| summary.stopped_services == 0);
     let remark = match rollout.map(|rollout| rollout.state()) {
+        _ if stack.is_some_and(|stack| stack.cutover.is_some()) => " (migrating, ports closed)",
         Some(StackRolloutState::InProgress) => " (deploying)",
         Some(StackRolloutState::Failed) => " (deploy failed)",
         Some(StackRolloutState::RollingBack) => " (rolling back)",

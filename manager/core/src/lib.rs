@@ -14,6 +14,7 @@ pub mod clock_random;
 mod colocation;
 pub mod control_loops;
 pub mod cron_schedule;
+pub mod cutover;
 pub mod deploy;
 pub mod dispatch;
 pub mod edge;

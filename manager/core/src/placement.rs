@@ -60,12 +60,17 @@ impl PlacementRules {
         Self::new(service, service.spec.task())
     }
 
-    /// Returns the rules for the task's spec.
+    /// Returns the rules for the task's spec, and for the cutover of its stack.
     pub(crate) fn for_task(store: &Store, task: &Task) -> Self {
-        match store.service(task.service) {
-            Some(service) => Self::new(service, &task.spec),
-            None => Self::from_spec(&task.spec),
+        let Some(service) = store.service(task.service) else { return Self::from_spec(&task.spec) };
+        let mut rules = Self::new(service, &task.spec);
+        if let Some(cutover) = crate::cutover::of(store, service)
+            && task.pinned_node.is_none()
+        {
+            let on_node = Self::from_constraints(&[format!("node.id=={}", cutover.node_id)]);
+            rules.constraints.extend(on_node.constraints);
         }
+        rules
     }
 
     /// Parses the rules that a task spec states, which do not include the platforms of its image.

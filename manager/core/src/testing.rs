@@ -286,6 +286,7 @@ pub(crate) fn stack(number: u128, name: &str) -> Stack {
         removing: false,
         reserved: Default::default(),
         rollout: None,
+        cutover: None,
     }
 }
 

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_core::store::{Stack, StackRevision, Store};
-use shoal_core::{deploy, lookup, stack_history};
+use shoal_core::{cutover, deploy, lookup, stack_history};
 use shoal_proto::NodeId;
 use shoal_proto::v1::stacks_server::Stacks;
 use shoal_proto::v1::{
     CloneStackRequest, CloneStackResponse, ClusterVolume, GetDeployStateRequest,
     GetDeployStateResponse, GetStackRequest, GetStackResponse, GetStackRestoreRequest,
     GetStackRestoreResponse, GetStackRevisionRequest, GetStackRevisionResponse,
-    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, PlanStackRequest,
-    PlanStackResponse, ReleaseReservationsRequest, ReleaseReservationsResponse,
-    RestoreStackRequest, RestoreStackResponse, RollbackStackRequest, RollbackStackResponse,
-    StackNode, StackRevisionSummary, StackSource,
+    ListStackRevisionsRequest, ListStackRevisionsResponse, NodeState, OpenStackRequest,
+    OpenStackResponse, PlanStackRequest, PlanStackResponse, ReleaseReservationsRequest,
+    ReleaseReservationsResponse, RestoreStackRequest, RestoreStackResponse, RollbackStackRequest,
+    RollbackStackResponse, StackNode, StackRevisionSummary, StackSource,
 };
 use tonic::{Request, Response, Status};
 
@@ -121,6 +121,20 @@ impl Stacks for Api {
 
     async fn clone_stack(&self, request: Request<CloneStackRequest>) -> Reply<CloneStackResponse> {
         self.handle_clone_stack(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn open_stack(&self, request: Request<OpenStackRequest>) -> Reply<OpenStackResponse> {
+        let name = &request.get_ref().stack;
+        self.change(|store, context, changes| {
+            let stack = lookup::stack(store, name).map_err(not_found)?;
+            if stack.removing {
+                return Err(deploy_status(deploy::DeployError::Removing { name: name.clone() }));
+            }
+            cutover::open(stack, context, changes);
+            Ok(())
+        })
+        .await?;
+        Ok(Response::new(OpenStackResponse {}))
     }
 
     async fn release_reservations(

@@ -9,7 +9,7 @@ use shoal_core::image::registry_auth;
 use shoal_core::stack_history::{self, Cause, PlanOptions, RollbackOptions, drift};
 use shoal_core::store::{Changes, Conflict, StackRevision, Store};
 use shoal_core::upgrade::cluster_protocol;
-use shoal_core::{deploy, lookup, stack_rollout};
+use shoal_core::{cutover, deploy, lookup, stack_rollout};
 use shoal_proto::v1::{
     AwaitedService, DeployStackRequest, DeployStackResponse, PlanStackResponse, RemoveStackRequest,
     RemoveStackResponse, RenamedService, RollbackStackRequest, RollbackStackResponse,
@@ -164,6 +164,8 @@ fn decide_deploy(
         deploy::keep_rotated_secrets(store, &mut merged, request.secrets()).map_err(to_status)?;
     let mut summary =
         deploy::deploy_stack(store, merged, request.prune, context, changes).map_err(to_status)?;
+    cutover::apply(store, request.cutover.as_ref(), changes)
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let warnings = deploy::check_writers(store, options, context, changes).map_err(to_status)?;
     summary.warnings.splice(..0, warnings);
     summary.notes.extend(overrides.into_iter().chain(notes));

@@ -36,7 +36,9 @@ impl Subject {
             }
             (Route::Container(_), _)
             | (_, "PullImage" | "PushImage" | "RemoveImage" | "CreateImageIndex" | "SaveImages")
-            | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume") => target(message)?,
+            | (_, "CreateVolume" | "RemoveVolume" | "ExportVolume" | "SyncVolume") => {
+                target(message)?
+            }
             (_, "TagImage") => v1::TagImageRequest::decode(message)?.name,
             (_, "Build") => match v1::BuildRequest::decode(message)?.request {
                 Some(build_request::Request::Spec(spec)) => spec.tags.join(","),

@@ -70,6 +70,7 @@ fn stack(number: u64) -> Stack {
         removing: false,
         reserved: Default::default(),
         rollout: None,
+        cutover: None,
     }
 }
 

@@ -76,7 +76,7 @@ impl Sim {
             removing: false,
             reserved: Default::default(),
             rollout: None,
-cutover: None,
+            cutover: None,
         };
         let (leader, _) = self.leader();
         let change = Change::Put { expected: 0, object: stack.into() };

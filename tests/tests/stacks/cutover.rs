@@ -50,10 +50,12 @@ async fn sync(client: &mut Client, source: &Path, request: v1::SyncVolumeRequest
 /// Returns the answers of the route and both ports, to a remote and to a local client.
 fn answers(agent: &Agent) -> Vec<String> {
     let host = &agent.host;
-    let clients = [(host.command_outside("curl"), host.address()), (host.command("curl"), "127.0.0.1")];
+    let clients =
+        [(host.command_outside("curl"), host.address()), (host.command("curl"), "127.0.0.1")];
     let answers = clients.map(|(mut curl, address)| {
         curl.args(["-fs", "-m", "5", "-H", "Host: app.test"]);
-        shoal_tests::Output::of(curl.arg(format!("http://{address}:{{80,8081,8082}}/named/file"))).stdout
+        shoal_tests::Output::of(curl.arg(format!("http://{address}:{{80,8081,8082}}/named/file")))
+            .stdout
     });
     answers.into()
 }
@@ -80,7 +82,8 @@ async fn a_stack_starts_closed_on_copied_volumes_and_opens_without_a_restart() {
 
     let named = v1::SyncVolumeRequest { name: name(), ..Default::default() };
     sync(&mut client, &agent.dir().join("named"), named).await;
-    let slot = v1::SlotMount { service: "app_web".into(), slot: 1, target: "/www/anonymous/".into() };
+    let slot =
+        v1::SlotMount { service: "app_web".into(), slot: 1, target: "/www/anonymous/".into() };
     let anonymous = v1::SyncVolumeRequest { slot: Some(slot), ..Default::default() };
     sync(&mut client, &agent.dir().join("anonymous"), anonymous).await;
     let cutover = Some(v1::StackCutover { node_id });

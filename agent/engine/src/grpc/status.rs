@@ -105,7 +105,10 @@ fn volume(error: &VolumeError, message: String) -> Status {
         | VolumeError::DirInUse { .. }
         | VolumeError::Copy(_)
         | VolumeError::Changed(_) => Status::failed_precondition(message),
-        VolumeError::Files { .. } | VolumeError::Mount { .. } => Status::unknown(message),
+        VolumeError::Exists(_) => Status::already_exists(message),
+        VolumeError::Files { .. } | VolumeError::HostCopy { .. } | VolumeError::Mount { .. } => {
+            Status::unknown(message)
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use shoal_proto::v1::volumes_server::Volumes;
 use tonic::{Request, Response, Streaming};
 
 use super::volume_transfer::{respond, split_header};
-use super::{Reply, ResponseStream, caller_of, reply};
+use super::{Reply, ResponseStream, caller_of, input, reply, reply_stream};
 use crate::ops::VolumeOps;
 use crate::standalone::StandaloneContainers;
 use crate::volume_steps::VolumeSteps;
@@ -108,6 +108,15 @@ impl Volumes for VolumesApi {
         let (header, archive) = split_header(request).await?;
         self.steps.import(&header.operation_id, archive).await?;
         Ok(Response::new(v1::ImportVolumeResponse {}))
+    }
+
+    type SyncVolumeStream = ResponseStream<v1::SyncVolumeResponse>;
+
+    async fn sync_volume(
+        &self,
+        request: Request<Streaming<v1::SyncVolumeRequest>>,
+    ) -> Reply<Self::SyncVolumeStream> {
+        reply_stream(Ok(self.ops.sync_volume(input(request))))
     }
 
     async fn get_volume_progress(

@@ -1,6 +1,7 @@
 //! The volume API, including which containers use each volume.
 
 mod prune;
+mod sync;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -71,11 +71,10 @@ pub(super) async fn take_over(
             .map_err(|error| anyhow!("cannot take over the volumes of task {older}: {error}"))?;
     }
     let mounts = container::effective_mounts(&super::effective_spec(node, task)?, &image.config)?;
-    let anonymous =
-        mounts.iter().filter(|one| one.r#type() == MountType::Volume && one.source.is_empty());
+    let anonymous = mounts.iter().filter(|one| is_anonymous(one));
     let anonymous_volumes =
         anonymous.map(|one| node.volumes.anonymous_at(&task.id, &one.target)).collect();
-    mark_unmounted(node, task, mounts).await?;
+    update_volumes(node, task, mounts).await?;
     let mut reused = false;
     for older in &finished {
         let files = |error| {
@@ -96,10 +95,19 @@ pub(super) async fn take_over(
     Ok(Inheritance { lineage: lineage.unwrap_or(own), anonymous_volumes, were_volumes_used })
 }
 
-/// Marks the inherited volumes that the task does not mount and keeps only for a rollback.
-async fn mark_unmounted(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow::Result<()> {
+fn is_anonymous(mount: &Mount) -> bool {
+    mount.r#type() == MountType::Volume && mount.source.is_empty()
+}
+
+/// Adopts the volumes that were copied for the task's slot, and marks the inherited volumes that the
+/// task does not mount and keeps only for a rollback.
+async fn update_volumes(node: &Node, task: &Task, mounts: Vec<Mount>) -> anyhow::Result<()> {
     let (node, id) = (node.clone(), task.id.clone());
+    let (service, slot) = (task.service_name.clone(), task.slot);
     let marked = span::spawn_blocking(move || {
+        for mount in mounts.iter().filter(|one| is_anonymous(one)) {
+            node.volumes.adopt_slot_volume(&service, slot, &mount.target, &id)?;
+        }
         let mounted =
             mounts.iter().filter_map(|mount| container::volume(&node.volumes, &id, mount));
         node.volumes.mark_unmounted(&id, &mounted.collect::<Vec<_>>())

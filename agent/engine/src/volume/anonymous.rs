@@ -22,7 +22,7 @@ const GUEST: &str = "guest";
 /// Marker content: the container inherited the volume and passes it on, but does not mount it.
 const UNMOUNTED: &str = "aside";
 /// File that prevents the volume from being removed with any container.
-const KEPT: &str = "kept";
+pub(super) const KEPT: &str = "kept";
 /// Prefix of a symlink from the name that a successor's volume would have to the volume that it
 /// inherited.
 const INHERITED: &str = ".inherited-";
@@ -118,6 +118,32 @@ impl Volumes {
             }
         }
         Ok(())
+    }
+
+    /// Returns the name under which copied data waits for the first task of a slot. A global
+    /// service counts as slot 1.
+    pub(crate) fn slot_volume(service: &str, slot: u64, target: &str) -> String {
+        Self::anonymous(&format!("{service}.{}", slot.max(1)), target)
+    }
+
+    /// Makes the data that waits for a slot the task's volume at `target`, unless the task has one.
+    pub(crate) fn adopt_slot_volume(
+        &self,
+        service: &str,
+        slot: u64,
+        target: &str,
+        task: &str,
+    ) -> io::Result<()> {
+        let _changing = self.changing();
+        let offered = Self::slot_volume(service, slot, target);
+        let own = self.dir(&self.anonymous_at(task, target));
+        // A volume that a user has created under this name has no target.
+        if !self.dir(&offered).join(TARGET).exists() || own.exists() {
+            return Ok(());
+        }
+        fs::rename(self.dir(&offered), &own)?;
+        self.report(&offered);
+        sync_entry(&own)
     }
 
     /// Marks the anonymous volumes that a container owns but does not mount.

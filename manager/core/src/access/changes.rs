@@ -135,6 +135,9 @@ impl Policy<'_> {
     }
 
     fn check_stack_write(&self, stack: &Stack) -> Result<(), Denied> {
+        if stack.cutover.is_some() {
+            return Err(Denied::Admin { subject: "a stack that is being migrated".to_owned() });
+        }
         if self.store.stack(stack.id).is_some_and(|old| old.spec == stack.spec) {
             return Ok(());
         }

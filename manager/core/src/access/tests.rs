@@ -425,3 +425,13 @@ fn patterns_match_whole_names_and_malformed_grants_are_rejected() {
         assert!(token::validate("ci", deployer(&[text])).is_err(), "{text}");
     }
 }
+
+#[test]
+fn only_admins_close_a_stack() {
+    let (verdict, _) = Cluster::default().propose(|store, context, changes| {
+        deploy_stack(store, stack_spec("a", &["web"]), false, context, changes).unwrap();
+        changes.stack_mut().unwrap().cutover = Some(v1::StackCutover::default());
+        authorize(store, &["host"], changes)
+    });
+    assert_eq!(verdict, "denied");
+}

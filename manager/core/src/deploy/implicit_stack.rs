@@ -52,6 +52,7 @@ pub fn join_labeled_stack(
         removing: false,
         reserved: Default::default(),
         rollout: None,
+        cutover: None,
     });
     if stack.removing {
         return Err(DeployError::Removing { name });

@@ -114,6 +114,7 @@ pub fn deploy_stack(
                 removing: false,
                 reserved: Default::default(),
                 rollout: None,
+                cutover: None,
             },
         ),
         Some(old) => changes.update(

@@ -165,6 +165,11 @@ impl Catalog {
                 {
                     touched.extend(store.node_tasks(new.id).map(|task| Key::Task(task.id)));
                 }
+                Event::Put { old: Some(Object::Stack(old)), new: Object::Stack(new) }
+                    if old.cutover != new.cutover =>
+                {
+                    touched.extend(store.stack_services(new.id).map(|one| Key::Service(one.id)));
+                }
                 // Every peer carries the settings for encryption, cloud metadata, isolation and
                 // edge nodes.
                 Event::Put { old: Some(Object::Cluster(old)), new: Object::Cluster(new) }

@@ -423,6 +423,7 @@ impl From<&Stack> for v1::Stack {
             reserved: (stack.reserved != v1::StackReservations::default())
                 .then(|| stack.reserved.clone()),
             rollout: stack.rollout.clone(),
+            cutover: stack.cutover.clone(),
         }
     }
 }
@@ -439,6 +440,7 @@ impl TryFrom<v1::Stack> for Stack {
             removing: stack.removing,
             reserved: stack.reserved.unwrap_or_default(),
             rollout: stack.rollout,
+            cutover: stack.cutover,
         })
     }
 }

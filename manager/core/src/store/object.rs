@@ -681,6 +681,8 @@ pub struct Stack {
     pub reserved: shoal_proto::v1::StackReservations,
     /// The latest deploy or rollback. See [`crate::stack_rollout`].
     pub rollout: Option<shoal_proto::v1::StackRollout>,
+    /// Set while the published ports and routes are closed. See [`crate::cutover`].
+    pub cutover: Option<shoal_proto::v1::StackCutover>,
 }
 
 /// One immutable version of a secret, config, project file tree, credential, or cluster registry

@@ -183,6 +183,9 @@ pub(super) fn is_ready(endpoint: &Endpoint) -> bool {
 
 fn exposure(service: &ServiceFrontend, endpoint: &Endpoint) -> net::Exposure {
     match endpoint.state() {
+        EndpointState::Ready | EndpointState::Lost | EndpointState::Unready if service.closed => {
+            net::Exposure::Internal
+        }
         EndpointState::Ready | EndpointState::Lost => net::Exposure::Published,
         EndpointState::Unready if service.publishes_unready => net::Exposure::Published,
         EndpointState::Unready => net::Exposure::Internal,

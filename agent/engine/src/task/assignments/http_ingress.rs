@@ -32,7 +32,7 @@ impl Assigned {
         endpoints: &[&Endpoint],
     ) -> RoutedService {
         let (routes, password_files) = (service.routes.clone(), service.password_files.clone());
-        let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint));
+        let ready = endpoints.iter().filter(|endpoint| is_ready(endpoint) && !service.closed);
         RoutedService {
             name: service.name.clone(),
             routes: ProxyRoutes { routes, password_files },

@@ -43,6 +43,8 @@ impl Scan<'_> {
         }
         if service.is_job() {
             self.job(service, &found);
+        } else if tasks.running > 0 && crate::cutover::of(self.store, service).is_some() {
+            self.closed(service);
         } else if tasks.running > 0 {
             self.routes(service, routes);
         } else if tasks.desired > 0 && !found.is_periodic {
@@ -146,6 +148,15 @@ impl Scan<'_> {
             self.report_failure(ServiceDown, subject, "has no running task", &cause, &step);
         if planned::is_starting(store, service, task) {
             problem.grace_period = SLOW_START_PERIOD;
+        }
+    }
+
+    /// Reports a service whose clients wait for a migration.
+    fn closed(&mut self, service: &Service) {
+        if !service.spec.ports.is_empty() || !service.routes().is_empty() {
+            let subject = self.service_subject(service);
+            let step = format!("Run `ctl migrate {}` again on its host.", subject.stack);
+            self.report(ServiceDown, subject, "is closed until its migration finishes", &step);
         }
     }
 

@@ -32,6 +32,7 @@ pub(crate) fn frontend(store: &Store, service: &Service) -> ServiceFrontend {
         spec_version: service.spec_version,
         networks: service.spec.task.as_ref().map(|spec| spec.networks.clone()).unwrap_or_default(),
         endpoint_mode: service.spec.endpoint_mode().into(),
+        closed: crate::cutover::of(store, service).is_some(),
         sticky: service.spec.sticky,
         single_container: service.is_single_container(),
         publishes_unready: service
