@@ -80,7 +80,7 @@ fn an_unhealthy_stack_takes_no_write_and_docker_serves_again() {
 fn a_migration_that_is_killed_at_any_step_can_be_repeated() {
     let _turn = serial_guard();
     let Some(mut lab) = MigrationLab::start() else { return };
-    for (step, reboots) in [
+    for (step, restarts_daemons) in [
         ("Copying images", false),
         ("Copying volumes", true),
         ("Disabling restart policies", false),
@@ -93,8 +93,9 @@ fn a_migration_that_is_killed_at_any_step_can_be_repeated() {
         // Each undo leaves rows behind.
         let left_behind = lab.lost_rows();
         kill_at(&lab, step, &["--overwrite"]);
-        if reboots {
-            lab.agent.reboot();
+        if restarts_daemons {
+            lab.agent.kill("-9");
+            lab.agent.restart();
             lab.dockerd.restart();
         }
         lab.migrate(&["--overwrite"]);

@@ -20,6 +20,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_RETRIES: u32 = 3;
 /// Initial delay between checks of a container that is not healthy yet. Doubles after each check.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum delay between the uncounted checks of a task in a closed stack, whose clients are waiting.
+const CUTOVER_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval that an image may set. Part of each check runs in the agent, outside the
 /// container's resource limits.
 const MIN_IMAGE_INTERVAL: Duration = Duration::from_millis(250);
@@ -181,10 +183,21 @@ pub(crate) async fn run(node: Node, id: String, check: Check, updates: mpsc::Sen
         // Limit the rate, because each update is written to disk.
         let min_delay =
             if failures >= check.retries { MIN_REPORT_INTERVAL } else { Duration::ZERO };
-        tokio::time::sleep(check.next_delay(started.elapsed(), was_healthy, early).max(min_delay))
-            .await;
+        let elapsed = started.elapsed();
+        let mut delay = check.next_delay(elapsed, was_healthy, early);
+        if !check.counts(elapsed, was_healthy) && is_in_closed_stack(&node, &id) {
+            delay = delay.min(CUTOVER_INTERVAL);
+        }
+        tokio::time::sleep(delay.max(min_delay)).await;
         early = early.saturating_mul(2);
     }
+}
+
+fn is_in_closed_stack(node: &Node, task: &str) -> bool {
+    let assigned = node.statuses.assignments();
+    let service =
+        assigned.endpoints.get(task).and_then(|own| assigned.frontends.get(&own.service_id));
+    service.is_some_and(|service| service.closed)
 }
 
 /// Runs the check once. Returns its output if it fails.

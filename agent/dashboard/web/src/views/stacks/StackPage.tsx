@@ -63,6 +63,12 @@ export function StackPage({ name, tab }: { name: string; tab?: string }) {
           reach outside services.
         </Notice>
       )}
+      {stack.cutover && (
+        <Notice tone="warning" title="The ports and routes of this stack are closed">
+          They open when its migration from Docker finishes. If that was interrupted, run{" "}
+          <code>ctl migrate {name}</code> again.
+        </Notice>
+      )}
       <Drift stack={name} />
       <Card title="Services">
         <ServiceTable services={services} />
