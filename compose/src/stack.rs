@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_proto::v1::{NetworkSpec, PayloadKind, PortSpec, StackService, StackSpec, VolumeOptions};
 
 pub use build::ServiceBuild;
-pub(crate) use network::ranges;
 pub use project_bind_mounts::ProjectPath;
 pub(crate) use project_bind_mounts::writable_paths;
 pub use secrets_configs::PayloadFile;

@@ -2,6 +2,7 @@
 //!
 //! Performs no I/O. May depend on the API messages, `units` and `text`.
 
+pub mod bridge;
 pub mod cloud_metadata;
 pub mod dual_stack;
 pub mod encryption;

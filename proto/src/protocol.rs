@@ -47,6 +47,8 @@ pub enum Feature {
     OutcomeAlerts,
     /// Nodes can keep containers from cloud metadata services.
     CloudMetadataBlocking,
+    /// Networks have [`crate::v1::BridgeOptions`], and IPv6 addresses independent of IPv4.
+    NetworkOptions,
     /// Nodes have a [`crate::v1::Node::overlay_address`].
     OverlayAddresses,
     /// Services record [`crate::v1::ImageLimit`]s.
@@ -87,6 +89,7 @@ impl Feature {
             | Self::AlertDetails
             | Self::OutcomeAlerts
             | Self::CloudMetadataBlocking
+            | Self::NetworkOptions
             | Self::OverlayAddresses
             | Self::HostFindings
             | Self::ImagePlatforms

@@ -3,6 +3,7 @@
 pub(crate) mod builds;
 pub(crate) mod containers;
 pub(crate) mod images;
+mod network_options;
 mod networks;
 mod python;
 mod socket_mount;

@@ -48,6 +48,7 @@ fn network() -> Network {
         gateway: GATEWAY,
         subnet6: None,
         pairs: Default::default(),
+        policy: Default::default(),
         internal: false,
         lan: None,
     }

@@ -69,6 +69,7 @@ fn desired(services: u32) -> Desired {
             gateway: Ipv4Addr::new(10, 64, 0, 1),
             subnet6: None,
             pairs: Default::default(),
+            policy: Default::default(),
             internal: false,
             lan: None,
         }],

@@ -30,7 +30,7 @@ pub use kernel::port_owner::owner as port_owner;
 pub use model::collections::{CountedSet, OrdMap, OrdSet, map_changes, set_changes, set_entry};
 pub use model::desired::{
     Attachment, Container, Desired, Endpoint, Exposure, Network, NetworkId, Overlay, Peer,
-    PortMode, Protocol, PublishedPort, Service,
+    PortMode, Protocol, PublishedPort, Service, TrafficPolicy,
 };
 pub use model::encryption::{Encryption, PeerKey, PublicKey};
 pub use model::name::hardware_address;

@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use shoal_proto::net::{dual_stack, interface, mac, static_ip};
+use shoal_proto::net::{interface, mac, static_ip};
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{InterfaceSpec, NetworkAttachmentSpec, NetworkSpec};
 
 use super::namespace;
 use crate::diagnostic::Log;
 use crate::mapping_reader::{Section, parse_int};
-use crate::stack::{ProjectIndex, ranges};
+use crate::stack::ProjectIndex;
 
 /// Network-related attributes, and whether each still applies with `network_mode` `host` or `none`.
 const NETWORK_ATTRIBUTES: [(&str, bool); 7] = [
@@ -158,15 +158,14 @@ fn read_interface(section: &mut Section<'_>, log: &mut Log) -> Option<InterfaceS
     (interface != InterfaceSpec::default()).then_some(interface)
 }
 
-/// Converts `ipv4_address` and `ipv6_address`. An IPv6 address on its own must map to an address in
-/// the IPv4 subnet. The managers perform the checks that need cluster state.
+/// Converts `ipv4_address` and `ipv6_address`. The managers perform the checks that need cluster
+/// state.
 fn addresses(
     network: Option<&NetworkSpec>,
     section: &mut Section<'_>,
     attached: &mut NetworkAttachmentSpec,
     log: &mut Log,
 ) {
-    let is_ipv6_only = !section.has("ipv4_address");
     let validate = |address: IpAddr| match network {
         Some(network) => static_ip::check(network, address).map_err(|error| error.to_string()),
         // The network is external, so its subnets are unknown.
@@ -180,14 +179,7 @@ fn addresses(
     let second = section.parsed("ipv6_address", log, |text| {
         let address = text.parse::<Ipv6Addr>();
         let address = address.map_err(|_| format!("{text:?} is not an IPv6 address"))?;
-        validate(address.into())?;
-        match network.and_then(ranges).filter(|_| is_ipv6_only) {
-            Some((subnet, subnet6)) if dual_stack::to_ipv4(subnet, subnet6, address).is_none() => {
-                let rule = "set ipv4_address as well";
-                Err(format!("{address} does not map to an IPv4 address in {subnet}; {rule}"))
-            }
-            _ => Ok(address),
-        }
+        validate(address.into()).map(|()| address)
     });
     attached.address = first.map(|address| address.to_string()).unwrap_or_default();
     attached.address6 = second.map(|address| address.to_string()).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Converts `ip_range:` and `aux_addresses:` of an `ipam.config` entry.
 
-use shoal_proto::net::ip_range;
+use shoal_proto::net::{dual_stack, ip_range};
 use shoal_proto::v1::NetworkSpec;
 
 use crate::diagnostic::Log;
@@ -39,6 +39,24 @@ impl RangeOptions {
         for (place, name, address) in auxiliary {
             match ip_range::reserved(spec, &address) {
                 Ok(address) => drop(spec.aux_addresses.insert(name, address.to_string())),
+                Err(error) => log.error(place, format!("{path}.aux_addresses.{name}: {error}")),
+            }
+        }
+    }
+
+    /// Like [`Self::apply`], for the entry of the IPv6 subnet.
+    pub(super) fn apply_ipv6(self, spec: &mut NetworkSpec, log: &mut Log) {
+        let Self { range, auxiliary, path } = self;
+        if let Some((place, text)) = range {
+            let updated = NetworkSpec { ip_range6: text, ..spec.clone() };
+            match dual_stack::range(&updated) {
+                Ok(_) => *spec = updated,
+                Err(error) => log.error(place, format!("{path}.ip_range: {error}")),
+            }
+        }
+        for (place, name, address) in auxiliary {
+            match dual_stack::host_address(spec, &address) {
+                Ok(address) => drop(spec.aux_addresses6.insert(name, address.to_string())),
                 Err(error) => log.error(place, format!("{path}.aux_addresses.{name}: {error}")),
             }
         }

@@ -34,7 +34,7 @@ pub(super) fn declare_default(networks: &mut Vec<StackNetwork>, project: &str) {
 }
 
 /// Returns a network's IPv4 and IPv6 subnets if both are set.
-pub(crate) fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
+fn ranges(spec: &NetworkSpec) -> Option<(Ipv4Net, Ipv6Net)> {
     Some((spec.subnet.parse().ok()?, dual_stack::requested_subnet(spec).ok()??))
 }
 
@@ -214,11 +214,10 @@ fn ipv6(path: &str, range: IpamEntry, spec: &mut NetworkSpec, log: &mut Log) {
             return;
         }
     }
-    range.options.apply(spec, log);
-    if let Some((place, gateway)) = range.gateway {
-        match dual_stack::gateway_pair(spec, &gateway) {
-            Ok(pair) => spec.pairs.extend(pair),
-            Err(error) => log.error(place, format!("{path}.gateway: {error}")),
-        }
+    range.options.apply_ipv6(spec, log);
+    if let Some((place, gateway)) = range.gateway
+        && let Err(error) = dual_stack::set_gateway(spec, &gateway)
+    {
+        log.error(place, format!("{path}.gateway: {error}"));
     }
 }

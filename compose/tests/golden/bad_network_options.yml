@@ -23,7 +23,7 @@ networks:
       config:
         - ip_range: 10.9.1.0/28
     driver_opts:
-      com.docker.network.bridge.enable_icc: "false"
-      com.docker.network.bridge.enable_ip_masquerade: "false"
-      com.docker.network.bridge.host_binding_ipv4: 127.0.0.1
+      com.docker.network.bridge.enable_icc: "never"
+      com.docker.network.bridge.gateway_mode_ipv4: routed
+      com.docker.network.bridge.host_binding_ipv4: localhost
       com.docker.network.bridge.colour: blue

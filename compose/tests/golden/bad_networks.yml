@@ -46,7 +46,7 @@ networks:
     enable_ipv6: true
     ipam:
       config:
-        - subnet: fd00:7::/120
+        - subnet: fd00:7::/127
   multicast:
     enable_ipv6: true
     ipam:

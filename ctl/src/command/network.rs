@@ -3,12 +3,13 @@
 mod check;
 mod ls;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, bail};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use shoal_proto::net::bridge::{self, Outcome};
 use shoal_proto::net::mtu::{self, MtuError};
 use shoal_proto::net::{dual_stack, ip_range};
 use shoal_proto::v1::{
@@ -92,7 +93,7 @@ pub(crate) struct Connect {
     /// IPv4 address [default: a free address]
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     ip: String,
-    /// IPv6 address. It determines the paired IPv4 address and must match --ip if both are set
+    /// IPv6 address [default: a free address]
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     ip6: String,
     /// MAC address [default: derived from the IP address]
@@ -137,17 +138,19 @@ pub(crate) struct Create {
     /// Ignored; IPv4 is always enabled
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = ["true"])]
     ipv4: Option<String>,
-    /// Enable IPv6. Each IPv4 address is paired with the IPv6 address at the same subnet offset
+    /// Enable IPv6
     #[arg(long)]
     ipv6: bool,
-    /// Allocate container addresses from a sub-range [default: the entire subnet]
-    #[arg(long, value_name = "CIDR", default_value = "", hide_default_value = true)]
-    ip_range: String,
+    /// Allocate container addresses from a sub-range; with --ipv6, repeat for IPv6 [default: the
+    /// entire subnet]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    ip_range: Vec<String>,
     /// Reserve an address so that it is never allocated
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = reserved)]
     aux_address: Vec<(String, String)>,
-    /// Set a driver option: encrypted, mtu=BYTES (or com.docker.network.driver.mtu), and for macvlan
-    /// and ipvlan parent=INTERFACE, macvlan_mode, ipvlan_mode and ipvlan_flag
+    /// Set a driver option: encrypted, mtu=BYTES (or com.docker.network.driver.mtu),
+    /// com.docker.network.bridge.enable_icc, .enable_ip_masquerade and .host_binding_ipv4, and for
+    /// macvlan and ipvlan parent=INTERFACE, macvlan_mode, ipvlan_mode and ipvlan_flag
     #[arg(short = 'o', long = "opt", value_name = "NAME=VALUE")]
     options: Vec<String>,
     /// Block external connectivity
@@ -177,6 +180,9 @@ impl Create {
     fn spec(self) -> anyhow::Result<NetworkSpec> {
         let (subnet, subnet6) = by_family("--subnet", self.subnet)?;
         let (gateway, gateway6) = by_family("--gateway", self.gateway)?;
+        let (ip_range, ip_range6) = by_family("--ip-range", self.ip_range)?;
+        let (aux_addresses6, aux_addresses) =
+            self.aux_address.into_iter().partition(|(_, address)| address.contains(':'));
         let mut spec = NetworkSpec {
             name: self.name,
             labels: pairs(&self.label),
@@ -186,8 +192,10 @@ impl Create {
             attachable: self.attachable,
             enable_ipv6: self.ipv6,
             subnet6,
-            ip_range: self.ip_range,
-            aux_addresses: self.aux_address.into_iter().collect(),
+            ip_range,
+            ip_range6,
+            aux_addresses,
+            aux_addresses6,
             ..NetworkSpec::default()
         };
         let without = [("--subnet", &spec.subnet6), ("--gateway", &gateway6)];
@@ -197,13 +205,13 @@ impl Create {
         }
         dual_stack::requested_subnet(&spec).map_err(|error| anyhow!("--subnet: {error}"))?;
         if !gateway6.is_empty() {
-            let pair = dual_stack::gateway_pair(&spec, &gateway6)
+            dual_stack::set_gateway(&mut spec, &gateway6)
                 .map_err(|error| anyhow!("--gateway: {error}"))?;
-            spec.pairs.extend(pair);
         }
         set_driver(&mut spec, &self.driver, &self.options)
             .map_err(|error| anyhow!("--opt: {error}"))?;
         ip_range::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
+        dual_stack::range(&spec).map_err(|error| anyhow!("--ip-range: {error}"))?;
         Ok(spec)
     }
 }
@@ -219,6 +227,11 @@ fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyho
             spec.encrypted = encrypted;
             continue;
         }
+        match bridge::set_option(spec, name, value).map_err(|error| anyhow!("{name}: {error}"))? {
+            Outcome::Applied => continue,
+            Outcome::Ignored(reason) => bail!("{name} would have no effect: {reason}"),
+            Outcome::Unknown => {}
+        }
         spec.mtu = match mtu::from_option(name, value, spec.enable_ipv6) {
             Err(MtuError::Unknown { .. }) => {
                 bail!("the {driver} driver has no option {name:?}; see --help")
@@ -231,10 +244,10 @@ fn set_driver(spec: &mut NetworkSpec, driver: &str, options: &[String]) -> anyho
 
 fn reserved(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, address)) if address.parse::<Ipv4Addr>().is_ok() => {
+        Some((name, address)) if address.parse::<IpAddr>().is_ok() => {
             Ok((name.to_owned(), address.to_owned()))
         }
-        _ => Err("expected NAME=ADDRESS, with an IPv4 address".to_owned()),
+        _ => Err("expected NAME=ADDRESS, with an IP address".to_owned()),
     }
 }
 
@@ -438,10 +451,10 @@ mod tests {
                 "--subnet: subnet fe80::/64 includes link-local addresses",
             ),
             (
-                "--ipv6 --subnet fd00:1::/64 --gateway fd00:1::2",
-                "--gateway: gateway fd00:1::2 does not correspond",
+                "--ipv6 --subnet fd00:1::/64 --gateway fd00:2::2",
+                "--gateway: fd00:2::2 is not a host address",
             ),
-            ("--ipv6 --gateway fd00:1::1", "--gateway: gateway fd00:1::1 has no subnet"),
+            ("--ipv6 --gateway fd00:1::1", "--gateway: fd00:1::1 has no subnet"),
         ] {
             let error = spec(words).unwrap_err().to_string();
             assert!(error.starts_with(fragment), "{words}: {error}");

@@ -2,12 +2,12 @@
 //!
 //! The store is the source of truth and rejects duplicate addresses. The allocator only tracks
 //! which services may need allocation, and a cursor per network so that freed addresses are not
-//! reused immediately. IPv6 addresses are derived from IPv4 addresses
-//! ([`shoal_proto::net::dual_stack`]).
+//! reused immediately. Each IPv6 address belongs to the holder of an IPv4 address.
 
 mod address;
 mod error;
 mod host_routes;
+mod ipv6;
 mod pool;
 mod port;
 mod stable_address;
@@ -28,8 +28,10 @@ use crate::store::{
     Attachment, Changes, Event, Network, Object, Service, Stamped, Store, Task, Vip,
 };
 
-pub(crate) use address::requested_address;
+use address::Usage;
+pub(crate) use address::static_matches;
 use error::AllocationError;
+use ipv6::Ipv6Map;
 pub(crate) use port::find_agent_port;
 #[cfg(test)]
 pub(crate) use port::publish;
@@ -49,8 +51,16 @@ pub struct Allocator {
     static_services: BTreeSet<ServiceId>,
     /// Static addresses requested as of this run. They are excluded from dynamic allocation.
     static_addresses: BTreeSet<(NetworkId, IpAddr)>,
-    /// Networks found to be exhausted in this run, to avoid rescanning them for each waiting task.
-    full: BTreeSet<NetworkId>,
+    /// Subnets found to be exhausted in this run, to avoid rescanning them for each waiting task.
+    full: BTreeMap<NetworkId, IpNet>,
+}
+
+/// The addresses that one run has allocated.
+struct Allocated<'a> {
+    /// The store before the run. An address that the run releases is available in the next run.
+    before: &'a Store,
+    ipv4: BTreeSet<(NetworkId, IpAddr)>,
+    ipv6: BTreeMap<NetworkId, Ipv6Map>,
 }
 
 impl Allocator {
@@ -87,33 +97,34 @@ impl Allocator {
     pub fn run(&mut self, store: &Store, context: &mut Context<'_>, changes: &mut Changes) {
         let mut view = store.clone();
         self.full.clear();
-        self.allocate_networks(&mut view, context, changes);
+        let mut networks = allocate_networks(&mut view, context);
         let static_services = self.static_services.iter().filter_map(|id| view.service(*id));
-        self.static_addresses = collect_static_addresses(&view, static_services);
-        let mut allocated = BTreeSet::new();
+        self.static_addresses = collect_static_addresses(static_services);
+        let mut allocated =
+            Allocated { before: store, ipv4: BTreeSet::new(), ipv6: BTreeMap::new() };
+        let mut holders = Changes::default();
         for id in std::mem::take(&mut self.pending) {
             let Some(service) = store.service(id).filter(|service| !service.removing) else {
                 continue;
             };
-            if !self.allocate_service(&mut view, service, &mut allocated, context, changes) {
+            if !self.allocate_service(&mut view, service, &mut allocated, context, &mut holders) {
                 self.pending.insert(id);
             }
             for task in port::corrected_tasks(store, service) {
-                changes.update(context, task);
+                holders.update(context, task);
                 self.pending.insert(id);
             }
         }
         for task in store.new_tasks() {
-            self.allocate_task(&view, task, &mut allocated, context, changes);
+            self.allocate_task(&view, task, &mut allocated, context, &mut holders);
         }
-    }
-
-    fn allocate_networks(&self, view: &mut Store, context: &Context<'_>, changes: &mut Changes) {
-        let unallocated: Vec<Arc<Network>> = view.unallocated_networks().cloned().collect();
-        for network in unallocated {
-            let Ok(allocated) = subnet::choose(view, &network.spec) else { continue };
-            stage_update(view, allocated.apply_to((*network).clone()), context, changes);
+        // Leases precede their holders, which may be deferred to a later commit.
+        networks.extend(allocated.ipv6.keys());
+        for (old, new) in networks.iter().filter_map(|id| store.network(*id).zip(view.network(*id)))
+        {
+            write_network(old, new, allocated.ipv6.get(&old.id), context, changes);
         }
+        changes.append(holders);
     }
 
     /// Allocates a service's VIPs and ports. Returns `true` if it was already fully allocated.
@@ -121,7 +132,7 @@ impl Allocator {
         &mut self,
         view: &mut Store,
         service: &Arc<Service>,
-        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut Allocated<'_>,
         context: &Context<'_>,
         changes: &mut Changes,
     ) -> bool {
@@ -155,9 +166,11 @@ impl Allocator {
             if vips.iter().any(|vip| (vip.network, vip.stable) == (network, stable)) {
                 continue;
             }
-            match self.next_address(view, network, allocated) {
-                Some(address) => vips.push(Vip { network, address, stable }),
-                None => is_settled = false,
+            let any =
+                NetworkAttachmentSpec { network_id: network.to_string(), ..Default::default() };
+            match self.attach(view, &any, allocated) {
+                Ok(held) => vips.push(Vip { network, address: held.address.addr(), stable }),
+                Err(_) => is_settled = false,
             }
         }
         let has_all = is_settled
@@ -173,19 +186,21 @@ impl Allocator {
         &mut self,
         view: &Store,
         task: &Arc<Task>,
-        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut Allocated<'_>,
         context: &Context<'_>,
         changes: &mut Changes,
     ) {
         let mut networks: Vec<Attachment> = Vec::with_capacity(task.spec.networks.len());
+        let ipv6_before = allocated.ipv6.clone();
         for requested in &task.spec.networks {
             let stable = stable_address::attach(view, task, requested);
             match stable.map_or_else(|| self.attach(view, requested, allocated), Ok) {
                 Ok(attachment) => networks.push(attachment),
                 Err(error) => {
                     let reason = error.to_string();
+                    allocated.ipv6 = ipv6_before;
                     for held in networks.iter().filter(|held| !held.stable) {
-                        allocated.remove(&(held.network, held.address.addr()));
+                        allocated.ipv4.remove(&(held.network, held.address.addr()));
                         self.full.remove(&held.network);
                     }
                     if task.status.error != reason {
@@ -214,59 +229,72 @@ impl Allocator {
         &mut self,
         view: &Store,
         requested: &NetworkAttachmentSpec,
-        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
+        allocated: &mut Allocated<'_>,
     ) -> Result<Attachment, AllocationError> {
         let network = requested.network_id.parse().ok().and_then(|id| view.network(id));
         let Some(network) = network else {
             return Err(AllocationError::UnknownNetwork(requested.network_id.clone()));
         };
         check_available(view, network)?;
-        let Some(subnet) = network.subnet else {
+        if network.subnet.is_none() {
             let cause = choose_subnets(view, &network.spec).err();
             return Err(
                 cause.unwrap_or_else(|| AllocationError::NoSubnet(network.spec.name.clone()))
             );
-        };
-        let wanted_address = address::requested_address(network, requested)?;
-        let address = if wanted_address.is_empty() {
-            let next = self.next_address(view, network.id, allocated);
-            next.ok_or_else(|| exhausted_message(network, subnet))?
-        } else {
-            address::validate_static(view, network, &wanted_address, allocated)?
-        };
-        allocated.insert((network.id, address));
-        Ok(Attachment {
-            network: network.id,
-            address: address::with_prefix(address, subnet),
-            aliases: requested.aliases.clone(),
-            stable: false,
-        })
-    }
-
-    fn next_address(
-        &mut self,
-        view: &Store,
-        network: NetworkId,
-        allocated: &mut BTreeSet<(NetworkId, IpAddr)>,
-    ) -> Option<IpAddr> {
-        if self.full.contains(&network) {
-            return None;
         }
-        check_available(view, view.network(network)?).ok()?;
-        let pool = pool::Pool::for_network(view, view.network(network)?)?;
-        let Self { cursors, static_addresses, .. } = self;
-        let cursor = cursors.entry(network).or_default();
-        let address = address::next_free(&pool, cursor, |address| {
-            let own = (network, address);
-            view.address_holder(network, address).is_some()
-                || allocated.contains(&own)
-                || static_addresses.contains(&own)
-        });
-        match address {
-            Some(address) => allocated.insert((network, address)),
-            None => self.full.insert(network),
+        let (id, is_dynamic) =
+            (network.id, requested.address.is_empty() && requested.address6.is_empty());
+        if let Some(subnet) = self.full.get(&id).filter(|_| is_dynamic) {
+            return Err(address::exhausted(network, *subnet));
+        }
+        let usage = Usage {
+            store: allocated.before,
+            network,
+            allocated: &allocated.ipv4,
+            requested: &self.static_addresses,
         };
-        address
+        let mut ipv6 = allocated.ipv6.get(&id).cloned().or_else(|| Ipv6Map::new(network));
+        let chosen = usage.choose(requested, ipv6.as_mut(), self.cursors.entry(id).or_default());
+        if let Err(
+            AllocationError::Full { subnet, .. } | AllocationError::RangeFull { subnet, .. },
+        ) = &chosen
+        {
+            self.full.insert(id, *subnet);
+        }
+        let address = chosen?;
+        allocated.ipv4.insert((id, address.addr()));
+        allocated.ipv6.extend(ipv6.map(|map| (id, map)));
+        Ok(Attachment { network: id, address, aliases: requested.aliases.clone(), stable: false })
+    }
+}
+
+/// Allocates the missing subnets in `view`, and returns the networks that got them.
+fn allocate_networks(view: &mut Store, context: &Context<'_>) -> BTreeSet<NetworkId> {
+    let mut staged = Changes::default();
+    for network in Vec::from_iter(view.unallocated_networks().cloned()) {
+        let Ok(allocated) = subnet::choose(view, &network.spec) else { continue };
+        stage_update(view, allocated.apply_to((*network).clone()), context, &mut staged);
+    }
+    let id = |object: &mut Object| match object {
+        Object::Network(network) => Some(network.id),
+        _ => None,
+    };
+    staged.objects_mut().filter_map(id).collect()
+}
+
+/// Records a network's new subnets and leases, or else that the allocations rely on the old ones.
+fn write_network(
+    old: &Arc<Network>,
+    new: &Network,
+    ipv6: Option<&Ipv6Map>,
+    context: &Context<'_>,
+    changes: &mut Changes,
+) {
+    let mut new = ipv6.map_or_else(|| new.clone(), |map| map.apply_to(new));
+    new.meta = old.meta.clone();
+    match new == **old {
+        true => changes.expect(&Object::Network(Arc::clone(old))),
+        false => changes.update(context, new),
     }
 }
 
@@ -290,15 +318,11 @@ fn has_static_address(service: &Service) -> bool {
 
 /// Collects the static addresses requested by `services`.
 fn collect_static_addresses<'a>(
-    store: &Store,
     services: impl Iterator<Item = &'a Arc<Service>>,
 ) -> BTreeSet<(NetworkId, IpAddr)> {
     let fixed = services.flat_map(|service| static_attachments(service));
-    let fixed = fixed.filter_map(|one| {
-        let network = store.network(one.network_id.parse().ok()?)?;
-        Some((network.id, requested_address(network, one).ok()?.parse().ok()?))
-    });
-    fixed.collect()
+    let fixed = fixed.flat_map(|one| [(one, &one.address), (one, &one.address6)]);
+    fixed.filter_map(|(one, text)| one.network_id.parse().ok().zip(text.parse().ok())).collect()
 }
 
 /// Sets the task's status message, unless the task is in restart backoff and its message shows the
@@ -309,48 +333,38 @@ fn set_message(task: &mut Task, message: &str, context: &Context<'_>) {
     }
 }
 
-/// Allocates an address for a standalone container: `requested` if specified, otherwise the next
-/// free address after the highest container address, which avoids immediate reuse.
+/// Allocates the addresses of a standalone container, and returns its IPv4 address.
 pub(crate) fn for_container(
     store: &Store,
-    network: &Network,
-    requested: &str,
+    network: &Arc<Network>,
+    wanted: &NetworkAttachmentSpec,
+    context: &Context<'_>,
+    changes: &mut Changes,
 ) -> Result<IpNet, AllocationError> {
     check_available(store, network)?;
-    let Some(subnet) = network.subnet else {
-        return Err(AllocationError::NoSubnet(network.spec.name.clone()));
-    };
-    let address = if requested.is_empty() {
-        let static_addresses = collect_static_addresses(store, store.services());
-        let taken = |address| {
-            store.address_holder(network.id, address).is_some()
-                || static_addresses.contains(&(network.id, address))
-        };
-        let free = pool::Pool::for_network(store, network).and_then(|pool| {
-            let mut cursor = container_cursor(store, network, &pool).unwrap_or_default();
-            address::next_free(&pool, &mut cursor, taken)
-        });
-        free.ok_or_else(|| exhausted_message(network, subnet))?
-    } else {
-        address::validate_static(store, network, requested, &BTreeSet::new())?
-    };
-    Ok(address::with_prefix(address, subnet))
+    let requested = &collect_static_addresses(store.services());
+    let usage = Usage { store, network, allocated: &BTreeSet::new(), requested };
+    let mut ipv6 = Ipv6Map::new(network);
+    let mut cursor = container_cursor(store, network).unwrap_or_default();
+    let address = usage.choose(wanted, ipv6.as_mut(), &mut cursor)?;
+    write_network(network, network, ipv6.as_ref(), context, changes);
+    Ok(address)
 }
 
-/// Returns the pool offset just past the highest address held by a standalone container.
-fn container_cursor(store: &Store, network: &Network, pool: &pool::Pool) -> Option<u32> {
+/// Returns the pool offset just past the containers at the start of the pool. Small gaps are skipped
+/// to avoid immediate reuse. An address after a larger gap is probably static, and the next
+/// container may request its neighbor.
+fn container_cursor(store: &Store, network: &Network) -> Option<u32> {
+    const MAX_GAP: u32 = 2;
+    let pool = pool::Pool::for_network(store, network)?;
     let held = store.containers().flat_map(|container| &container.networks);
     let held = held.filter(|held| held.network == network.id);
-    held.filter_map(|held| pool.offset_after(held.address.addr())).max()
-}
-
-fn exhausted_message(network: &Network, subnet: IpNet) -> AllocationError {
-    let (network, range) = (network.spec.name.clone(), network.spec.ip_range.clone());
-    if range.is_empty() {
-        AllocationError::Full { network, subnet }
-    } else {
-        AllocationError::RangeFull { network, range, subnet }
-    }
+    let ends: BTreeSet<u32> =
+        held.filter_map(|one| pool.offset_after(one.address.addr())).collect();
+    Some(
+        ends.into_iter()
+            .fold(0, |cursor, end| if end - 1 - cursor <= MAX_GAP { end } else { cursor }),
+    )
 }
 
 /// Chooses the subnets and gateway for a new network.

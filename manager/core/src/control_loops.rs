@@ -438,7 +438,10 @@ fn merge(committed: &Store, decided: Vec<Change>) -> Vec<Change> {
         .collect();
     let nodes: BTreeSet<Key> = merged.iter().filter_map(node_of).collect();
     // Drop preconditions on nodes whose task assignments were deferred.
-    let expected = expected.into_iter().filter(|(key, _)| nodes.contains(key));
+    let expected = expected.into_iter().filter_map(|(key, version)| match key {
+        Key::Network(id) => Some((key, committed.network(id)?.meta.version)),
+        _ => nodes.contains(&key).then_some((key, version)),
+    });
     merged.extend(expected.map(|(key, version)| Change::Expect { version, key }));
     // Preconditions describe the state before the change set, so they come first.
     merged.sort_by_key(|change| match change {

@@ -5,19 +5,19 @@ pub mod local;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_proto::NetworkId;
 use shoal_proto::api::time::system_time;
-use shoal_proto::net::dual_stack::{AddressPairs, DualStackError};
-use shoal_proto::net::{ip_range, lan, mtu};
+use shoal_proto::net::dual_stack::{self, AddressPairs, DualStackError};
+use shoal_proto::net::{bridge, ip_range, lan, mtu};
 use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{NetworkSpec, PruneNetworksRequest};
+use shoal_proto::{Feature, NetworkId};
 
 use crate::allocator;
 use crate::clock_random::Context;
 use crate::encryption::{self, EncryptionError};
 use crate::name::{NAME_RULE, is_name};
-use crate::revision;
 use crate::store::{Changes, Key, Network, Object, Stack, Store, is_implicit};
+use crate::{revision, upgrade};
 
 /// An invalid field in a network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +54,15 @@ pub enum FieldError {
     /// The IPv4 and IPv6 address pairs are invalid.
     #[error("pairs: {0}")]
     Pairs(#[source] DualStackError),
+    /// The IPv6 gateway, range or an auxiliary IPv6 address is invalid.
+    #[error(transparent)]
+    Ipv6(DualStackError),
+    /// The bridge options are invalid.
+    #[error(transparent)]
+    Bridge(bridge::BridgeError),
+    /// A node would ignore a setting.
+    #[error("upgrade Shoal on all nodes to use these bridge options or IPv6 settings")]
+    Outdated,
     /// An auxiliary address is invalid.
     #[error("aux_addresses: {name}: {source}")]
     AuxAddress {
@@ -167,7 +176,15 @@ fn check_new(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
     if store.network_by_name(&spec.name).is_some() {
         return Err(NetworkError::AlreadyExists { name: spec.name.clone() });
     }
-    Ok(())
+    require_support(store, spec)
+}
+
+/// Fails if a node would ignore a setting of the network.
+pub(crate) fn require_support(store: &Store, spec: &NetworkSpec) -> Result<(), NetworkError> {
+    match spec.needs_network_options() && !upgrade::is_everywhere(store, Feature::NetworkOptions) {
+        true => Err(NetworkError::Field { name: spec.name.clone(), rule: FieldError::Outdated }),
+        false => Ok(()),
+    }
 }
 
 /// Records the creation of `networks` with their subnets allocated, so that the commit claims the
@@ -223,6 +240,12 @@ pub(crate) fn check_fields(spec: &NetworkSpec) -> Result<(), FieldError> {
         lan.parse().map_err(FieldError::Lan)?;
     }
     ip_range::range(spec).map_err(FieldError::IpRange)?;
+    bridge::check(spec).map_err(FieldError::Bridge)?;
+    dual_stack::range(spec).map_err(FieldError::Ipv6)?;
+    let gateway6 = Some(&spec.gateway6).filter(|text| !text.is_empty());
+    for text in spec.aux_addresses6.values().chain(gateway6) {
+        dual_stack::host_address(spec, text).map_err(FieldError::Ipv6)?;
+    }
     AddressPairs::from_spec(spec).map_err(FieldError::Pairs)?;
     for (name, address) in &spec.aux_addresses {
         ip_range::reserved(spec, address)
@@ -382,7 +405,7 @@ mod tests {
                 "fe80::/64",
                 "network c: subnet6: subnet fe80::/64 includes link-local addresses",
             ),
-            ("c", "", "fd00:2::/120", "network c: subnet6: subnet fd00:2::/120 is too small"),
+            ("c", "", "fd00:2::/120", "network c: upgrade Shoal on all nodes"),
             ("c", "fd00:3::/64", "", "network c: \"fd00:3::/64\" is not a subnet such as 10."),
         ] {
             let wanted = dual_stack(network(9, name, subnet), subnet6);

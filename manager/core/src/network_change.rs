@@ -6,29 +6,36 @@
 //! those in use. The network keeps its ID, so service specs and their revisions stay valid.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use shoal_proto::NetworkId;
+use shoal_proto::net::dual_stack;
 use shoal_proto::v1::NetworkSpec;
 
 use crate::clock_random::Context;
 use crate::store::{Attachment, Changes, Key, Network, Object, Service, Store};
 
-/// Returns whether applying `spec` would invalidate addresses on the network.
+/// Returns whether applying `spec` would invalidate addresses or interfaces on the network.
 pub(crate) fn needs_recreation(store: &Store, network: &Network, spec: &NetworkSpec) -> bool {
     let differs = |current: Option<IpNet>, requested: &str| {
         !requested.is_empty() && current != requested.parse().ok().map(|net: IpNet| net.trunc())
     };
     let new = Network { spec: Arc::new(spec.clone()), ..network.clone() };
-    let paired = [network, &new].into_iter().flat_map(Network::paired);
-    let mut held = paired.filter(|one| store.address_holder(network.id, *one).is_some());
+    let is_held = |one: &IpAddr| store.address_holder(network.id, *one).is_some();
+    let gateway6 = network.gateway.and_then(|gateway| network.ipv6_for(gateway));
+    let new_gateway6 = dual_stack::gateway(spec);
     differs(network.subnet, &spec.subnet)
         || differs(network.subnet6.map(IpNet::V6), &spec.subnet6)
         || (!spec.gateway.is_empty() && network.gateway != spec.gateway.parse().ok())
         || network.spec.enable_ipv6 != spec.enable_ipv6
         || network.spec.lan != spec.lan
-        || held.any(|one| network.ipv6_for(one) != new.ipv6_for(one))
+        || network.spec.ip_range6 != spec.ip_range6
+        || network.spec.bridge().disable_icc != spec.bridge().disable_icc
+        || (dual_stack::gateway(&network.spec) != new_gateway6
+            && new_gateway6.is_some_and(|new| Some(new) != gateway6))
+        || network.remapped_by(&new).iter().any(is_held)
 }
 
 /// Returns the spec with which the network is about to be recreated, if any.

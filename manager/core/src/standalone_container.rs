@@ -122,22 +122,17 @@ pub fn set_networks(
         if networks.iter().any(|placed| placed.network == network.id) {
             return Err(AttachError::DuplicateNetwork { name: name.clone() });
         }
-        let address = allocator::requested_address(network, one)
-            .map_err(|reason| AttachError::Address { reason: reason.to_string() })?;
         let mut held = old.into_iter().flat_map(|old| &old.networks);
-        let held = held
-            .find(|held| held.network == network.id)
-            .filter(|held| address.is_empty() || held.address.addr().to_string() == address);
+        let held = held.find(|held| held.network == network.id).filter(|held| {
+            !allocator::static_matches(network, one, held.address.addr()).contains(&false)
+        });
         let address = match held {
             Some(held) => held.address,
             None if !network.spec.attachable && network.node().is_none() => {
                 return Err(AttachError::NotAttachable { name: name.clone() });
             }
-            None => {
-                changes.expect(&Object::Network(Arc::clone(network)));
-                allocator::for_container(store, network, &address)
-                    .map_err(|reason| AttachError::Address { reason: reason.to_string() })?
-            }
+            None => allocator::for_container(store, network, one, context, changes)
+                .map_err(|reason| AttachError::Address { reason: reason.to_string() })?,
         };
         networks.push(Attachment {
             network: network.id,
@@ -311,8 +306,8 @@ mod tests {
         );
         assert_eq!(put(&mut cluster, &with(7, "10.9.0.7", "fd00:9::7")).unwrap(), first);
         for (wanted, expected) in [
-            (with(8, "10.9.0.8", "fd00:9::9"), "the IPv6 address for 10.9.0.8 is fd00:9::8"),
-            (with(8, "", "fd00:9::7"), "address 10.9.0.7 of network c is held by container c7"),
+            (with(8, "10.9.0.8", "fd00:9::9"), "needs an upgrade"),
+            (with(8, "", "fd00:9::7"), "address fd00:9::7 of network c is held by container c7"),
             (with(8, "", "fd00:8::7"), "address fd00:8::7 is not in network c (fd00:9::/64)"),
         ] {
             let error = put(&mut cluster, &wanted).unwrap_err();

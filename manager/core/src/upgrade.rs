@@ -57,6 +57,12 @@ pub enum VersionError {
          upgrade Shoal on the node, or run \"ctl cluster update --edge-nodes all\""
     )]
     IgnoresEdgeNodes,
+    /// The node would not isolate or route the containers of this network.
+    #[error(
+        "network {0} has bridge options or IPv6 addresses that this node's version would ignore; \
+         upgrade Shoal on the node"
+    )]
+    IgnoresNetworkOptions(String),
 }
 
 /// Checks that a node with the protocol version `found` may have `role`.
@@ -86,6 +92,13 @@ pub fn check_node(store: &Store, found: u32, role: NodeRole) -> Result<(), Versi
     {
         return Err(VersionError::IgnoresEdgeNodes);
     }
+    if !Feature::NetworkOptions.is_in(found)
+        && let Some(network) = store
+            .cluster_networks()
+            .find(|one| one.spec.needs_network_options() || !one.leases.is_empty())
+    {
+        return Err(VersionError::IgnoresNetworkOptions(network.spec.name.clone()));
+    }
     Ok(())
 }
 
@@ -105,12 +118,17 @@ pub fn check_metadata_blocking(store: &Store) -> Result<(), VersionError> {
     }
 }
 
-/// Returns whether the cluster and all of its nodes support [`Feature::ProjectFiles`]. A node that
-/// has not yet reported its version does not count.
+/// Returns whether the cluster and all of its nodes support [`Feature::ProjectFiles`].
 #[must_use]
 pub fn delivers_files(store: &Store) -> bool {
+    is_everywhere(store, Feature::ProjectFiles)
+}
+
+/// Returns whether the cluster and all of its nodes support a feature. A node that has not yet
+/// reported its version does not count.
+pub(crate) fn is_everywhere(store: &Store, feature: Feature) -> bool {
     let nodes = store.nodes().map(|node| node.description.protocol).filter(|found| *found != 0);
-    nodes.chain([cluster_protocol(store)]).all(|protocol| Feature::ProjectFiles.is_in(protocol))
+    nodes.chain([cluster_protocol(store)]).all(|protocol| feature.is_in(protocol))
 }
 
 /// Raises the cluster's protocol version to that of its oldest manager. Joins and promotions also

@@ -5895,11 +5895,10 @@ pub struct NetworkSpec {
     pub internal: bool,
     #[prost(bool, tag = "6")]
     pub attachable: bool,
-    /// Pair each IPv4 address with the IPv6 address at the same offset in subnet6.
+    /// Also assign IPv6 addresses. By default, they have the same offset as the IPv4 addresses.
     #[prost(bool, tag = "7")]
     pub enable_ipv6: bool,
-    /// IPv6 subnet in CIDR notation, /112 or larger and at least as large as the IPv4 subnet.
-    /// Allocated by the cluster if empty.
+    /// IPv6 subnet in CIDR notation, /126 or larger. Allocated by the cluster if empty.
     #[prost(string, tag = "8")]
     pub subnet6: ::prost::alloc::string::String,
     /// Explicit pairs of IPv4 and IPv6 addresses at different offsets. An IPv4 address displaced by a
@@ -5922,6 +5921,20 @@ pub struct NetworkSpec {
     /// Require the cluster's network encryption, which cannot be turned off while the network exists.
     #[prost(bool, tag = "16")]
     pub encrypted: bool,
+    /// IPv6 gateway. Defaults to the address that corresponds to the IPv4 gateway.
+    #[prost(string, tag = "90")]
+    pub gateway6: ::prost::alloc::string::String,
+    /// CIDR range within subnet6 for addresses that are not static. Defaults to the whole subnet.
+    #[prost(string, tag = "91")]
+    pub ip_range6: ::prost::alloc::string::String,
+    /// Reserved IPv6 addresses, keyed by a descriptive name.
+    #[prost(btree_map = "string, string", tag = "92")]
+    pub aux_addresses6: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, optional, tag = "93")]
+    pub bridge: ::core::option::Option<BridgeOptions>,
 }
 impl ::prost::Name for NetworkSpec {
     const NAME: &'static str = "NetworkSpec";
@@ -5931,6 +5944,29 @@ impl ::prost::Name for NetworkSpec {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.NetworkSpec".into()
+    }
+}
+/// Equivalents of the options of Docker's bridge driver.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BridgeOptions {
+    /// Block traffic between the network's containers, except through published ports.
+    #[prost(bool, tag = "1")]
+    pub disable_icc: bool,
+    /// Keep the source address of outbound traffic.
+    #[prost(bool, tag = "2")]
+    pub disable_masquerade: bool,
+    /// Host address for published ports that specify none.
+    #[prost(string, tag = "3")]
+    pub host_ip: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BridgeOptions {
+    const NAME: &'static str = "BridgeOptions";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BridgeOptions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BridgeOptions".into()
     }
 }
 /// Settings of a macvlan or ipvlan network.
@@ -5991,6 +6027,9 @@ pub struct Network {
     /// IPv6 subnet. Empty if the network has no IPv6.
     #[prost(string, tag = "7")]
     pub subnet6: ::prost::alloc::string::String,
+    /// IPv6 addresses that the allocator has assigned in place of the derived addresses.
+    #[prost(message, repeated, tag = "90")]
+    pub leases: ::prost::alloc::vec::Vec<AddressPair>,
 }
 impl ::prost::Name for Network {
     const NAME: &'static str = "Network";
@@ -6044,8 +6083,7 @@ pub struct NetworkAttachmentSpec {
     /// Static IPv4 address, like compose's ipv4_address. Allocated from the pool if empty.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// Static IPv6 address. IPv4 and IPv6 addresses are paired: this must correspond to `address`, or
-    /// determines it if `address` is empty.
+    /// Static IPv6 address. Allocated automatically if empty.
     #[prost(string, tag = "4")]
     pub address6: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
@@ -21686,8 +21724,7 @@ pub struct ContainerNetwork {
     /// Additional DNS names on this network.
     #[prost(string, repeated, tag = "4")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// IPv6 address. IPv4 and IPv6 addresses are paired: this must correspond to `address`, or
-    /// determines it if `address` is empty.
+    /// IPv6 address. Allocated automatically if empty.
     #[prost(string, tag = "5")]
     pub address6: ::prost::alloc::string::String,
     /// Other interface options. The MAC address is taken from `mac_address`.

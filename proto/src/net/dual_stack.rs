@@ -1,5 +1,5 @@
-//! Address mapping for dual-stack networks. IPv6 addresses are not allocated separately: the owner
-//! of an IPv4 address also owns the IPv6 address at the same offset in the IPv6 subnet.
+//! Address mapping for dual-stack networks. The owner of an IPv4 address also owns one IPv6 address:
+//! the address at the same offset, unless [`AddressPairs`] has an exception.
 
 mod address_pairs;
 
@@ -10,11 +10,10 @@ use ipnet::{Ipv4Net, Ipv6Net};
 pub use address_pairs::{AddressPairs, pair};
 
 use crate::net::ip_range;
-use crate::v1::{AddressPair, NetworkSpec};
+use crate::v1::NetworkSpec;
 
-/// Maximum IPv6 prefix length when the cluster allocates the IPv4 subnet, which is always much
-/// smaller.
-const MAX_PREFIX_LEN: u8 = 112;
+/// Maximum IPv6 prefix length, which leaves room for a gateway and containers.
+const MAX_PREFIX_LEN: u8 = 126;
 /// Ranges that cannot be assigned to interfaces or that have link or host scope (RFC 4291, section
 /// 2.4).
 const SPECIAL_RANGES: [(Ipv6Net, &str); 4] = [
@@ -39,21 +38,11 @@ pub enum DualStackError {
         /// The invalid input.
         text: String,
     },
-    /// The IPv6 subnet is smaller than /112.
-    #[error("subnet {subnet} is too small: expected /112 or larger")]
+    /// The IPv6 subnet is smaller than /126.
+    #[error("subnet {subnet} is too small: expected /{MAX_PREFIX_LEN} or larger")]
     TooSmall {
         /// The IPv6 subnet.
         subnet: Ipv6Net,
-    },
-    /// The IPv6 subnet is smaller than the IPv4 subnet.
-    #[error("subnet {subnet} has fewer addresses than {first}: expected /{longest} or larger")]
-    SmallerThanIpv4 {
-        /// The IPv6 subnet.
-        subnet: Ipv6Net,
-        /// The IPv4 subnet.
-        first: Ipv4Net,
-        /// The longest prefix length that would be sufficient.
-        longest: u8,
     },
     /// The subnet overlaps a special-purpose range.
     #[error("subnet {subnet} includes {what} ({range}), which cannot be assigned to containers")]
@@ -65,32 +54,21 @@ pub enum DualStackError {
         /// The special-purpose range.
         range: Ipv6Net,
     },
-    /// An IPv6 gateway was specified without an IPv6 subnet.
-    #[error("gateway {gateway} has no subnet; specify the IPv6 subnet that contains it")]
+    /// An IPv6 address or range was specified without an IPv6 subnet.
+    #[error("{text} has no subnet; specify the IPv6 subnet that contains it")]
     NoSubnet {
-        /// The requested gateway.
-        gateway: String,
+        /// The address or range.
+        text: String,
     },
-    /// The IPv6 gateway cannot be paired because the IPv4 gateway's offset is unknown.
-    #[error(
-        "cannot pair gateway {gateway} with the IPv4 gateway without an IPv4 subnet; specify the \
-         IPv4 subnet or omit the IPv6 gateway"
-    )]
-    NoIpv4Subnet {
-        /// The requested gateway.
-        gateway: String,
-    },
-    /// The IPv6 gateway is not the first host address, as is required when the cluster allocates
-    /// the IPv4 subnet.
-    #[error(
-        "gateway {gateway} does not correspond to the IPv4 gateway; use {expected} or omit the \
-         IPv6 gateway"
-    )]
-    Gateway {
-        /// The requested gateway.
-        gateway: String,
-        /// The IPv6 address that corresponds to the IPv4 gateway.
-        expected: Ipv6Addr,
+    /// An address or range is malformed or outside the subnet.
+    #[error("{text} is not a {what} in {subnet}")]
+    Outside {
+        /// The invalid input.
+        text: String,
+        /// The kind of value that was expected.
+        what: &'static str,
+        /// The IPv6 subnet.
+        subnet: Ipv6Net,
     },
     /// An IPv4 and an IPv6 address cannot be paired.
     #[error("cannot pair {address} with {address6}: {rule}")]
@@ -150,63 +128,88 @@ pub fn requested_subnet(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStack
     if let Some((range, what)) = SPECIAL_RANGES.into_iter().find(|(range, _)| overlaps(range)) {
         return Err(DualStackError::Special { subnet, what, range });
     }
-    match spec.subnet.parse::<Ipv4Net>() {
-        Ok(first) if subnet.prefix_len() > 96 + first.prefix_len() => {
-            Err(DualStackError::SmallerThanIpv4 { subnet, first, longest: 96 + first.prefix_len() })
-        }
-        Err(_) if subnet.prefix_len() > MAX_PREFIX_LEN => Err(DualStackError::TooSmall { subnet }),
-        _ => Ok(Some(subnet)),
+    match subnet.prefix_len() > MAX_PREFIX_LEN {
+        true => Err(DualStackError::TooSmall { subnet }),
+        false => Ok(Some(subnet)),
     }
 }
 
-/// Returns the address pair needed to make `gateway` the IPv6 gateway, or `None` if it already is.
-/// The spec has no IPv6 gateway field: the gateway is the address paired with the IPv4 gateway.
+/// Parses a gateway or a reserved address.
 ///
 /// # Errors
 ///
-/// Returns an error if `gateway` is invalid for the network or the IPv4 gateway is unknown.
-pub fn gateway_pair(
-    spec: &NetworkSpec,
-    gateway: &str,
-) -> Result<Option<AddressPair>, DualStackError> {
-    let text = || gateway.to_owned();
-    let Some(subnet6) = requested_subnet(spec)? else {
-        return Err(DualStackError::NoSubnet { gateway: text() });
-    };
-    match spec.subnet.parse::<Ipv4Net>() {
-        Ok(subnet) => {
-            let first = ip_range::gateway(spec, subnet);
-            let first = first.ok_or_else(|| DualStackError::NoIpv4Subnet { gateway: text() })?;
-            let derived = to_ipv6(subnet, subnet6, first).map(|derived| derived.to_string());
-            let requested = gateway.parse().map(|requested: Ipv6Addr| requested.to_string());
-            let address6 = requested.unwrap_or_else(|_| text());
-            let pair = AddressPair { address: first.to_string(), address6 };
-            if derived.as_ref() == Some(&pair.address6) {
-                return Ok(None);
-            }
-            let candidate = NetworkSpec { pairs: vec![pair.clone()], ..spec.clone() };
-            AddressPairs::from_spec(&candidate).map(|_| Some(pair))
-        }
-        // In a cluster-allocated subnet, the gateway is the first host address.
-        Err(_) if spec.gateway.is_empty() => match first_host(subnet6) {
-            expected if gateway.parse() == Ok(expected) => Ok(None),
-            expected => Err(DualStackError::Gateway { gateway: text(), expected }),
-        },
-        Err(_) => Err(DualStackError::NoIpv4Subnet { gateway: text() }),
+/// Returns an error unless `text` is a host address in the spec's IPv6 subnet.
+pub fn host_address(spec: &NetworkSpec, text: &str) -> Result<Ipv6Addr, DualStackError> {
+    let subnet = subnet_for(spec, text)?;
+    let is_host = |one: &Ipv6Addr| subnet.contains(one) && *one != subnet.network();
+    let outside =
+        || DualStackError::Outside { text: text.to_owned(), what: "host address", subnet };
+    text.parse().ok().filter(is_host).ok_or_else(outside)
+}
+
+/// Returns the range that IPv6 addresses are allocated from, or `None` for the whole subnet.
+///
+/// # Errors
+///
+/// Returns an error if the range is malformed or outside the spec's IPv6 subnet.
+pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv6Net>, DualStackError> {
+    let text = &spec.ip_range6;
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let subnet = subnet_for(spec, text)?;
+    match text.parse::<Ipv6Net>() {
+        Ok(range) if subnet.contains(&range) => Ok(Some(range.trunc())),
+        _ => Err(DualStackError::Outside { text: text.clone(), what: "range", subnet }),
     }
 }
 
+fn subnet_for(spec: &NetworkSpec, text: &str) -> Result<Ipv6Net, DualStackError> {
+    requested_subnet(spec)?.ok_or_else(|| DualStackError::NoSubnet { text: text.to_owned() })
+}
+
+/// Sets the IPv6 gateway of a spec that already has its subnets and its IPv4 gateway. Uses the form
+/// that release 0.1 understands wherever there is one.
+///
+/// # Errors
+///
+/// Returns an error unless `text` is a host address in the spec's IPv6 subnet.
+pub fn set_gateway(spec: &mut NetworkSpec, text: &str) -> Result<(), DualStackError> {
+    let (subnet6, wanted) = (subnet_for(spec, text)?, host_address(spec, text)?);
+    if let Ok(subnet) = spec.subnet.parse::<Ipv4Net>()
+        && let Some(ipv4) = ip_range::gateway(spec, subnet)
+    {
+        spec.pairs.extend(pair(subnet, subnet6, ipv4, wanted));
+    } else if gateway(spec) != Some(wanted) {
+        spec.gateway6 = wanted.to_string();
+    }
+    Ok(())
+}
+
 /// Returns the IPv6 gateway, if the spec determines it.
-pub(crate) fn gateway(spec: &NetworkSpec) -> Option<Ipv6Addr> {
+#[must_use]
+pub fn gateway(spec: &NetworkSpec) -> Option<Ipv6Addr> {
     let subnet6 = requested_subnet(spec).ok()??;
     match spec.subnet.parse::<Ipv4Net>() {
-        Ok(subnet) => AddressPairs::from_spec(spec).ok()?.to_ipv6(
-            subnet,
-            subnet6,
-            ip_range::gateway(spec, subnet)?,
-        ),
-        Err(_) => spec.gateway.is_empty().then(|| first_host(subnet6)),
+        Ok(subnet) => Some(gateway_in(spec, subnet, subnet6)),
+        // In a cluster-allocated subnet, the gateway is the first host address.
+        Err(_) => {
+            spec.gateway6.parse().ok().or(spec.gateway.is_empty().then(|| first_host(subnet6)))
+        }
     }
+}
+
+/// Returns the IPv6 gateway of a network with these subnets. The allocation range does not move it.
+#[must_use]
+pub fn gateway_in(spec: &NetworkSpec, subnet: Ipv4Net, subnet6: Ipv6Net) -> Ipv6Addr {
+    let derived = || {
+        let ipv4 = ip_range::gateway(spec, subnet)?;
+        match spec.pairs.iter().find(|pair| pair.address.parse() == Ok(ipv4)) {
+            Some(pair) => pair.address6.parse().ok(),
+            None => to_ipv6(subnet, subnet6, ipv4),
+        }
+    };
+    spec.gateway6.parse().ok().or_else(derived).unwrap_or_else(|| first_host(subnet6))
 }
 
 fn first_host(subnet: Ipv6Net) -> Ipv6Addr {
@@ -270,12 +273,8 @@ mod tests {
             ("10.42.42.0/24", "fd00:42::/120", ""),
             ("", "10.1.0.0/24", "\"10.1.0.0/24\" is not an IPv6 subnet"),
             ("", "fd00:1::", "is not an IPv6 subnet"),
-            ("", "fd00:1::/113", "fd00:1::/113 is too small: expected /112 or larger"),
-            (
-                "10.0.0.0/8",
-                "fd00:1::/105",
-                "fewer addresses than 10.0.0.0/8: expected /104 or larger",
-            ),
+            ("", "fd00:1::/127", "fd00:1::/127 is too small: expected /126 or larger"),
+            ("10.0.0.0/8", "fd00:1::/124", ""),
             ("", "ff05::/64", "multicast addresses"),
             ("", "fe80::/64", "link-local addresses"),
             ("", "::1/128", "the loopback address"),
@@ -304,19 +303,21 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_gateway_pairs_with_ipv4_gateway() {
+    fn any_host_address_can_be_the_ipv6_gateway() {
         for (subnet, first, subnet6, gateway, expected) in [
             ("10.1.0.0/24", "", "fd00:1::/64", "fd00:1::1", ""),
             ("10.1.0.0/24", "10.1.0.254", "fd00:1::/64", "fd00:1:0::fe", ""),
             ("", "", "fd00:1::/64", "fd00:1::1", ""),
             ("10.1.0.0/24", "", "fd00:1::/64", "fd00:2::1", "fd00:2::1 is not a host address"),
             ("10.1.0.0/24", "", "fd00:1::/64", "gate", "gate is not a host address"),
-            ("", "", "fd00:1::/64", "fd00:1::2", "use fd00:1::1 or omit"),
-            ("", "10.1.0.1", "fd00:1::/64", "fd00:1::1", "specify the IPv4 subnet"),
+            ("", "", "fd00:1::/64", "fd00:1::2", ""),
+            ("", "10.1.0.1", "fd00:1::/64", "fd00:1::1", ""),
+            ("10.1.0.0/24", "10.1.0.254", "fd00:1::/124", "fd00:1::9", ""),
             ("10.1.0.0/24", "", "", "fd00:1::1", "specify the IPv6 subnet"),
         ] {
-            let checked = gateway_pair(&spec(subnet, first, subnet6), gateway);
-            assert_ne!(checked.as_ref().ok().map(Option::is_some), Some(true), "{gateway}");
+            let mut spec = spec(subnet, first, subnet6);
+            let checked = set_gateway(&mut spec, gateway);
+            assert!(checked.is_err() || super::gateway(&spec) == gateway.parse().ok(), "{gateway}");
             let message = checked.err().map(|error| error.to_string()).unwrap_or_default();
             assert!(
                 message.contains(expected) && message.is_empty() == expected.is_empty(),

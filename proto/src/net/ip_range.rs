@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::Ipv4Net;
 
 use crate::v1::NetworkSpec;
 
@@ -13,15 +13,6 @@ pub enum IpRangeError {
     /// The string is not an IPv4 CIDR.
     #[error("{text:?} is not an IPv4 range such as 10.1.0.128/25")]
     Range {
-        /// The invalid input.
-        text: String,
-    },
-    /// The range is IPv6, which is not supported.
-    #[error(
-        "invalid range {text}: IPv6 addresses are derived from IPv4 addresses; specify an IPv4 \
-         range"
-    )]
-    Ipv6 {
         /// The invalid input.
         text: String,
     },
@@ -64,11 +55,7 @@ pub fn range(spec: &NetworkSpec) -> Result<Option<Ipv4Net>, IpRangeError> {
         return Ok(None);
     }
     let Ok(range) = text.parse::<Ipv4Net>() else {
-        let text = text.clone();
-        return Err(match text.parse::<Ipv6Net>() {
-            Ok(_) => IpRangeError::Ipv6 { text },
-            Err(_) => IpRangeError::Range { text },
-        });
+        return Err(IpRangeError::Range { text: text.clone() });
     };
     let (range, subnet) = (range.trunc(), subnet(spec, text)?);
     match subnet.contains(&range) {
@@ -126,12 +113,6 @@ mod tests {
             ("10.1.0.0/24", "10.1.0.0/23", Err("10.1.0.0/23 is not in the subnet 10.1.0.0/24")),
             ("10.1.0.9/24", "10.2.0.0/28", Err("10.2.0.0/28 is not in the subnet 10.1.0.0/24")),
             ("10.1.0.0/24", "ten", Err("\"ten\" is not an IPv4 range such as 10.1.0.128/25")),
-            (
-                "10.1.0.0/24",
-                "fd00::/80",
-                Err("invalid range fd00::/80: IPv6 addresses are derived from IPv4 addresses; \
-                     specify an IPv4 range"),
-            ),
             ("", "10.1.0.0/28", Err("10.1.0.0/28 needs an IPv4 subnet that contains it")),
         ] {
             let range = range(&spec(subnet, requested)).map_err(|error| error.to_string());

@@ -1,5 +1,7 @@
 //! Classifies networks in Docker's terms and looks them up by name.
 
+use ipnet::{Ipv4Net, Ipv6Net};
+
 use crate::v1::{Network, NetworkSpec};
 
 /// Shorter ID prefixes could be the name of a network that does not exist yet, such as `01`.
@@ -39,6 +41,18 @@ impl Network {
 }
 
 impl NetworkSpec {
+    /// Returns whether the spec needs [`crate::Feature::NetworkOptions`].
+    #[must_use]
+    pub fn needs_network_options(&self) -> bool {
+        // Release 0.1 needs an IPv6 address for each IPv4 address, and allocates at most a /16.
+        let longest = 96 + self.subnet.parse::<Ipv4Net>().map_or(16, |net| net.prefix_len());
+        self.bridge.is_some()
+            || !self.gateway6.is_empty()
+            || !self.ip_range6.is_empty()
+            || !self.aux_addresses6.is_empty()
+            || self.subnet6.parse::<Ipv6Net>().is_ok_and(|net| net.prefix_len() > longest)
+    }
+
     /// Returns the Docker name of the network's driver.
     #[must_use]
     pub fn driver(&self) -> &str {

@@ -85,7 +85,11 @@ pub fn check(spec: &NetworkSpec, address: IpAddr) -> Result<(), HostAddressError
     if gateway == Some(address) {
         return Err(HostAddressError::Gateway { address });
     }
-    let reserved = spec.aux_addresses.iter().filter(|(_, text)| text.parse() == Ok(address));
+    let reserved = spec
+        .aux_addresses
+        .iter()
+        .chain(&spec.aux_addresses6)
+        .filter(|(_, text)| text.parse() == Ok(address));
     match reserved.map(|(name, _)| name).min() {
         Some(name) => Err(HostAddressError::Reserved { address, name: name.clone() }),
         None => Ok(()),

@@ -26,6 +26,7 @@ accessors! {
     ContainerSpec { limits: ContainerLimits }
     InspectContainerResponse { config: ContainerConfig, summary: ContainerSummary }
     Network { spec: NetworkSpec }
+    NetworkSpec { bridge: BridgeOptions }
     Node { spec: NodeSpec, description: NodeDescription, status: NodeStatus }
     Payload { spec: PayloadSpec }
     Service { spec: ServiceSpec }

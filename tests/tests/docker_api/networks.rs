@@ -15,7 +15,7 @@ fn bridge_networks_are_local_and_overlays_span_nodes() {
     manager.must(&words("network create -d overlay --attachable wide"));
     worker.must_fail(&words("network create -d overlay other"), "not a swarm manager");
     worker.must_fail(
-        &words("network create -o com.docker.network.bridge.enable_icc=false other"),
+        &words("network create -o com.docker.network.bridge.inhibit_ipv4=true other"),
         "does not support",
     );
     for (agent, address) in cluster.agents().into_iter().zip(["10.99.0.11", "10.99.0.12"]) {

@@ -6,6 +6,7 @@ use axum::extract::State;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_proto::net::bridge::{self, BridgeError, Outcome};
 use shoal_proto::net::mtu::{self, MtuError};
 use shoal_proto::net::{dual_stack, encrypted_option};
 use shoal_proto::v1::{CreateNetworkRequest, CreateNodeNetworkRequest, LanSpec, NetworkSpec};
@@ -102,17 +103,10 @@ impl Ipam {
         (spec.ip_range, spec.aux_addresses) = (pool.ip_range, pool.auxiliary_addresses);
         // As in Docker, an IPv6 subnet has no effect unless IPv6 is enabled.
         let Some(pool) = ipv6.pop().filter(|_| spec.enable_ipv6) else { return Ok(()) };
-        if !pool.ip_range.is_empty() || !pool.auxiliary_addresses.is_empty() {
-            return Err(ApiError::unsupported(
-                "IPv6 ranges and auxiliary addresses",
-                "set them on the IPv4 subnet, whose addresses determine the IPv6 addresses",
-            ));
-        }
+        (spec.ip_range6, spec.aux_addresses6) = (pool.ip_range, pool.auxiliary_addresses);
         spec.subnet6 = pool.subnet;
         if !pool.gateway.is_empty() {
-            let pair =
-                dual_stack::gateway_pair(spec, &pool.gateway).map_err(ApiError::bad_request)?;
-            spec.pairs.extend(pair);
+            dual_stack::set_gateway(spec, &pool.gateway).map_err(ApiError::bad_request)?;
         }
         Ok(())
     }
@@ -137,8 +131,9 @@ fn set_driver(
         match (encrypted_option(name, value), mtu::from_option(name, value, spec.enable_ipv6)) {
             (Some(encrypted), _) => spec.encrypted = encrypted,
             (None, Err(MtuError::Unknown { .. })) => {
-                check_harmless(name, value)?;
-                ignored.push(format!("option {name} has no effect"));
+                if !set_bridge_option(spec, name, value)? {
+                    ignored.push(format!("option {name} has no effect"));
+                }
             }
             (None, mtu) => spec.mtu = mtu.map_err(ApiError::bad_request)?,
         }
@@ -147,18 +142,21 @@ fn set_driver(
     Ok(ignored.join("; "))
 }
 
-/// Refuses the options that would change how Docker isolates or routes a network's traffic.
-fn check_harmless(name: &str, value: &str) -> Result<()> {
-    let Some(option) = name.strip_prefix("com.docker.network.") else { return Ok(()) };
-    let alternative = match (option, value) {
-        ("bridge.name" | "driver.overlay.vxlanid_list" | "enable_ipv6", _)
-        | ("bridge.enable_icc" | "bridge.enable_ip_masquerade" | "enable_ipv4", "true" | "1")
-        | ("bridge.default_bridge", "false" | "0")
-        | ("bridge.gateway_mode_ipv4" | "bridge.gateway_mode_ipv6", "nat")
-        | ("bridge.host_binding_ipv4", "0.0.0.0") => return Ok(()),
-        ("bridge.enable_icc", _) => "put the containers on separate networks",
-        ("bridge.host_binding_ipv4", _) => "give each published port a host address",
-        _ => "remove it, or use an internal, macvlan or ipvlan network",
+/// Applies a bridge option and returns whether it has an effect. Refuses the unknown options that
+/// could change how Docker isolates or routes a network's traffic.
+fn set_bridge_option(spec: &mut NetworkSpec, name: &str, value: &str) -> Result<bool> {
+    let is_harmless = matches!(
+        (name.strip_prefix("com.docker.network."), value),
+        (None | Some("driver.overlay.vxlanid_list" | "enable_ipv6"), _)
+            | (Some("enable_ipv4"), "true" | "1")
+    );
+    let alternative = match bridge::set_option(spec, name, value) {
+        Ok(Outcome::Unknown) if !is_harmless => {
+            "remove it, or use an internal, macvlan or ipvlan network"
+        }
+        Ok(outcome) => return Ok(outcome == Outcome::Applied),
+        Err(BridgeError::Unsupported(alternative)) => alternative,
+        Err(error) => return Err(ApiError::bad_request(format!("option {name}: {error}"))),
     };
     Err(ApiError::unsupported(&format!("the network option {name}={value}"), alternative))
 }

@@ -90,6 +90,7 @@ impl NodeNetwork {
             lan: None,
             subnet6: None,
             pairs: Default::default(),
+            policy: Default::default(),
         };
         let (parts, is_ready, subnets) = Default::default();
         Ok(Self { engine, network, parts, is_ready, subnets })

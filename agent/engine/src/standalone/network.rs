@@ -7,8 +7,8 @@ use shoal_network as net;
 use shoal_proto::net::port::format_range;
 use shoal_proto::spec::namespace::NamespaceMode;
 use shoal_proto::v1::{
-    ContainerConfig, ContainerRecord, ContainerSpec, ContainerStatus, PortProtocol, PortSpec,
-    PublishMode,
+    ContainerConfig, ContainerRecord, ContainerSpec, ContainerStatus, NetworkAttachment,
+    PortProtocol, PortSpec, PublishMode,
 };
 use shoal_runtime::{Namespace, Namespaces};
 
@@ -71,14 +71,14 @@ pub(super) fn check_ports(config: &ContainerConfig) -> Result<(), StandaloneErro
 
 /// Returns the ports that a container keeps while it restarts. A service that requests one of them
 /// would otherwise get it.
-fn ports_between_runs(record: &ContainerRecord) -> Vec<net::PublishedPort> {
+fn ports_between_runs(record: &ContainerRecord) -> Vec<PortSpec> {
     let state = record.exit_state.as_ref().or(record.state.as_ref());
     let restarts = state.is_some_and(|state| {
         state.started_at.is_some()
             && (record.restarting || state.status() == ContainerStatus::Restarting)
     });
     let config = record.config.as_ref().filter(|config| restarts && is_attached(config));
-    config.iter().flat_map(|config| &config.ports).filter_map(host_port).collect()
+    config.map(|config| config.ports.clone()).unwrap_or_default()
 }
 
 /// Returns the container as the holder of its ports.
@@ -152,7 +152,7 @@ impl StandaloneContainers {
         let config = record.config.unwrap_or_default();
         let is_attached = is_attached(&config);
         let mut wanted = if is_attached { config.ports } else { Vec::new() };
-        let before = if has_run { wanted.clone() } else { Vec::new() };
+        let mut before = if has_run { wanted.clone() } else { Vec::new() };
         if config.publish_all && is_attached {
             let exposed = exposed(&record.image_config, &config.exposed, &wanted);
             if exposed.len() > MAX_AUTO_PORTS {
@@ -165,6 +165,8 @@ impl StandaloneContainers {
             }
             wanted.extend(exposed);
         }
+        self.set_default_host_ip(&mut wanted, &record.networks);
+        self.set_default_host_ip(&mut before, &record.networks);
         let node = self.node();
         let holder = port_holder(container);
         let ports = node.ports.allocate(node, &container.id, &holder, &wanted, &before).await;
@@ -174,6 +176,15 @@ impl StandaloneContainers {
         // The caller saves the record before it creates the container.
         lock(&container.record).ports = ports;
         Ok(())
+    }
+
+    /// Applies the default host address of a container's networks to its ports.
+    fn set_default_host_ip(&self, ports: &mut [PortSpec], networks: &[NetworkAttachment]) {
+        let cluster = self.node().cluster.borrow();
+        let specs = networks.iter().filter_map(|attached| {
+            Some(cluster.network_objects.iter().find(|one| one.id == attached.network_id)?.spec())
+        });
+        shoal_proto::net::bridge::set_default_host_ip(ports, specs);
     }
 
     /// Replaces the container ID in a port conflict with the container's name.
@@ -223,7 +234,9 @@ impl StandaloneContainers {
         for container in self.all() {
             let record = container.record();
             if !record.attached {
-                let ports = ports_between_runs(&record);
+                let mut ports = ports_between_runs(&record);
+                self.set_default_host_ip(&mut ports, &record.networks);
+                let ports = Vec::from_iter(ports.iter().filter_map(host_port));
                 local.services.extend((!ports.is_empty()).then(|| net::Service {
                     id: container.id.clone(),
                     ports,

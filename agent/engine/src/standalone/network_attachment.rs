@@ -186,6 +186,7 @@ impl StandaloneContainers {
         let wanted = networks(&config);
         if wanted.iter().any(|one| !is_local(one)) {
             self.ensure_allocated(container).await?;
+            self.wait_for_ipv6(&container.record()).await?;
         }
         let allocated = container.record().networks;
         let mut allocated = allocated.into_iter();
@@ -237,6 +238,35 @@ impl StandaloneContainers {
         let networks = self.allocate_attachments(&record).await?;
         self.change(standalone, |record| record.networks = networks);
         Ok(())
+    }
+
+    /// Waits until this node's dual-stack networks include the container's IPv6 leases, which arrive
+    /// together with its attachments.
+    pub(super) async fn wait_for_ipv6(
+        &self,
+        record: &ContainerRecord,
+    ) -> Result<(), StandaloneError> {
+        let mut cluster = self.node().cluster.subscribe();
+        let current = cluster.wait_for(|cluster| {
+            let is_reported = cluster.containers.get(&record.id).is_some_and(|known| {
+                let addresses = known.networks.iter().map(|one| &one.address);
+                addresses.eq(record.networks.iter().map(|one| &one.address))
+            });
+            self.attachments_among(record, &cluster.networks).iter().all(|(wanted, found)| {
+                let Some(Attachment { network, address, .. }) = found else {
+                    return is_reported || is_local(wanted);
+                };
+                let is_own = |ipv6: Ipv6Addr| network.ipv6_for(*address) == Some(ipv6);
+                network.subnet6.is_none()
+                    || (is_reported && wanted.address6.parse().ok().is_none_or(is_own))
+            })
+        });
+        let waited = tokio::time::timeout(NETWORK_WAIT_TIMEOUT, current).await.map(drop);
+        waited.map_err(|_| {
+            StandaloneError::Failed(
+                "timed out waiting for the container's addresses from the managers".to_owned(),
+            )
+        })
     }
 
     /// Returns a warning if the container publishes ports but has only macvlan and ipvlan networks.

@@ -181,6 +181,7 @@ mod tests {
             gateway: Ipv4Addr::new(10, 64, 0, 1),
             subnet6: None,
             pairs: Default::default(),
+            policy: Default::default(),
             internal: false,
             lan: None,
         };

@@ -86,7 +86,7 @@ pub struct Network {
     pub subnet: Ipv4Net,
     /// Gateway address, identical on every node. The DNS server listens on it.
     pub gateway: Ipv4Addr,
-    /// IPv6 subnet, if any. At least as large as the IPv4 subnet.
+    /// IPv6 subnet, if any.
     pub subnet6: Option<Ipv6Net>,
     /// Explicit pairs of IPv4 and IPv6 addresses whose offsets in their subnets differ.
     pub pairs: AddressPairs,
@@ -94,6 +94,25 @@ pub struct Network {
     pub internal: bool,
     /// Settings of a macvlan or ipvlan network, whose gateway is a router on the LAN.
     pub lan: Option<Lan>,
+    /// Deviations from the default filtering and NAT.
+    #[serde(default, skip_serializing_if = "TrafficPolicy::is_default")]
+    pub policy: TrafficPolicy,
+}
+
+/// Optional changes to the treatment of a network's traffic.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficPolicy {
+    /// Whether inter-container communication (ICC) is limited to published ports. Must not change
+    /// while containers are attached.
+    pub disable_icc: bool,
+    /// Whether outbound traffic keeps its source address.
+    pub disable_masquerade: bool,
+}
+
+impl TrafficPolicy {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Network {

@@ -15,7 +15,9 @@ use ipnet::IpNet;
 
 use crate::model::DNS_PORT;
 use crate::model::collections::{OrdMap, OrdSet, map_changes};
-use crate::model::desired::{Desired, HostPort, Network, Protocol, PublishedPort, Service};
+use crate::model::desired::{
+    Desired, HostPort, Network, Protocol, PublishedPort, Service, TrafficPolicy,
+};
 use crate::model::lan::DNS_NETWORK;
 use crate::model::masquerade::SourcePorts;
 use crate::model::port_range::PortRange;
@@ -133,6 +135,7 @@ pub(crate) struct Subnet {
     pub(crate) subnet: IpNet,
     pub(crate) gateway: IpAddr,
     pub(crate) internal: bool,
+    pub(crate) policy: TrafficPolicy,
     /// Whether the network is cluster-wide rather than node-local.
     pub(crate) is_shared: bool,
     /// DNS listening port on the gateway, if any.
@@ -215,7 +218,14 @@ impl Family {
         let gateway = self.address_for(network, network.gateway)?;
         let dns = host.dns.get(&gateway).copied().unwrap_or(Some(DNS_PORT));
         let is_shared = ![Network::LOCAL_ID, DNS_NETWORK].contains(&network.id.as_str());
-        Some(Subnet { subnet, gateway, internal: network.internal, is_shared, dns })
+        Some(Subnet {
+            subnet,
+            gateway,
+            internal: network.internal,
+            policy: network.policy,
+            is_shared,
+            dns,
+        })
     }
 
     /// Returns the loopback addresses in CIDR notation.

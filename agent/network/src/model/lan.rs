@@ -28,6 +28,7 @@ pub(crate) fn dns_network() -> Network {
         gateway: DNS_GATEWAY,
         subnet6: None,
         pairs: Default::default(),
+        policy: Default::default(),
         internal: true,
         lan: None,
     }

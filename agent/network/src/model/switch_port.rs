@@ -64,7 +64,10 @@ pub(crate) fn assign_addresses(
     };
     let (mut updated, mut claims) = (Ports::new(), Vec::new());
     for (name, addresses) in configured {
-        let Some(port @ Port { network, .. }) = ports.get(name) else { continue };
+        let Some(port) = ports.get(name) else { continue };
+        // The IPv6 leases may have changed since the port was connected.
+        let current = desired.networks.iter().find(|one| one.id == port.network.id);
+        let network = current.unwrap_or(&port.network);
         let may_float = |address: &IpAddr| match *address {
             IpAddr::V4(address) => network.subnet.contains(&address) && is_free(address),
             IpAddr::V6(address) => network.subnet6.is_some_and(|subnet| {
@@ -78,7 +81,7 @@ pub(crate) fn assign_addresses(
             let rank = (!port.claimed.contains(address), port.floating.contains(address));
             claims.push((rank, (&network.id, *address), name));
         }
-        let (floating, vips) = (BTreeSet::new(), index.vips_of(port));
+        let (floating, vips) = (BTreeSet::new(), index.vips_of(network, port.address));
         updated.insert(name.clone(), Port { claimed, floating, vips, ..port.clone() });
     }
     claims.sort();
@@ -114,10 +117,9 @@ impl VipIndex {
         self.services = desired.services.clone();
     }
 
-    /// Returns the VIPs of the services whose first local endpoint is `port`.
-    fn vips_of(&self, port: &Port) -> BTreeSet<IpAddr> {
-        let own =
-            self.local.iter().filter(|(id, at, _)| *at == port.address && *id == port.network.id);
-        own.flat_map(|(.., vip)| port.network.dual_stack(*vip)).collect()
+    /// Returns the VIPs of the services whose first local endpoint is `address`.
+    fn vips_of(&self, network: &Network, address: Ipv4Addr) -> BTreeSet<IpAddr> {
+        let own = self.local.iter().filter(|(id, at, _)| *at == address && *id == network.id);
+        own.flat_map(|(.., vip)| network.dual_stack(*vip)).collect()
     }
 }

@@ -135,6 +135,7 @@ impl Random {
             gateway: Ipv4Addr::new(10, number, 0, 1),
             subnet6: format!("fd00:{number}::/64").parse().ok().filter(|_| !self.rarely()),
             pairs: Default::default(),
+            policy: Default::default(),
             internal: false,
             lan: self.rarely().then(|| Lan {
                 parent: "eth0".to_owned(),

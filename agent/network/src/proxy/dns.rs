@@ -403,6 +403,7 @@ mod tests {
             gateway: std::net::Ipv4Addr::LOCALHOST,
             subnet6: None,
             pairs: Default::default(),
+            policy: Default::default(),
             internal: false,
             lan: None,
         };

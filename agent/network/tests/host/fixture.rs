@@ -26,6 +26,7 @@ pub(crate) fn network() -> Network {
         gateway: Ipv4Addr::new(10, 64, 0, 1),
         subnet6: None,
         pairs: Default::default(),
+        policy: Default::default(),
         internal: false,
         lan: None,
     }

@@ -19,6 +19,7 @@ mod published_ports;
 mod reverse_path;
 mod spoofed_frames;
 mod switching;
+mod traffic_policy;
 mod untracked_packets;
 mod upstream_dns;
 
@@ -45,6 +46,7 @@ const TESTS: &[(&str, fn())] = named![
     untracked_packets::container_cannot_hijack_untracked_connection,
     untracked_packets::invalid_packets_to_published_ports_are_dropped,
     spoofed_frames::drops_forged_checksum_offload,
+    traffic_policy::icc_and_masquerading_can_be_disabled,
     attach::attach_waits_for_network_rules,
     spoofed_frames::drops_forged_checksum_offload_in_forwarded_ipv6,
     reverse_path::only_routers_are_checked_on_every_packet,

@@ -100,7 +100,7 @@ pub(super) struct Options {
     /// IPv4 address
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<String>,
-    /// IPv6 address. It determines the paired IPv4 address and must match --ip if both are set
+    /// IPv6 address [default: a free address]
     #[arg(long, value_name = "ADDRESS")]
     ip6: Option<String>,
     /// Container MAC address

@@ -10,6 +10,7 @@ use super::{Denied, Policy};
 /// Message names, each with its allowed fields.
 pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("AddressPair", "address address6"),
+    ("BridgeOptions", "disable_icc disable_masquerade host_ip"),
     ("Affinity", "service topology anti preferred"),
     ("BackupDump", "service command user"),
     (
@@ -67,7 +68,7 @@ pub(super) const ALLOWED: &[(&str, &str)] = &[
     (
         "NetworkSpec",
         "name labels subnet gateway mtu ip_range aux_addresses internal attachable enable_ipv6 \
-         subnet6 pairs encrypted docker_options",
+         subnet6 pairs encrypted docker_options gateway6 ip_range6 aux_addresses6 bridge",
     ),
     ("PayloadReference", "kind payload_id name target uid gid mode env writable merge"),
     ("Placement", "constraints spread max_replicas_per_node strategy affinities platforms"),

@@ -1,6 +1,6 @@
 //! Errors from allocating subnets and addresses.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::net::dual_stack::DualStackError;
@@ -69,8 +69,6 @@ pub(crate) enum AddressConflict {
     Held { holder: String },
     #[error("is allocated to another task")]
     Allocated,
-    #[error("has no corresponding address in {subnet}")]
-    Unpaired { subnet: IpNet },
-    #[error("is paired with {paired}; the IPv6 address for {requested} is {expected}")]
-    PairMismatch { paired: Ipv4Addr, requested: String, expected: Ipv6Addr },
+    #[error("is independent of the IPv4 address, which needs an upgrade of Shoal on all nodes")]
+    Outdated,
 }

@@ -50,7 +50,7 @@ impl Pool {
 
 /// Returns the `aux_addresses` name under which `address` is reserved, if any.
 pub(super) fn reserved_for(network: &Network, address: IpAddr) -> Option<&str> {
-    let reserved = network.spec.aux_addresses.iter();
+    let reserved = network.spec.aux_addresses.iter().chain(&network.spec.aux_addresses6);
     let names = reserved.filter(|(_, text)| text.parse() == Ok(address)).map(|(name, _)| name);
     names.min().map(String::as_str)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::NodeId;
+use shoal_proto::net::dual_stack;
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
 use super::error::SubnetError;
@@ -38,7 +39,16 @@ impl SubnetAllocation {
     /// Returns `network` with this allocation applied.
     pub(crate) fn apply_to(self, network: Network) -> Network {
         let Self { subnet, gateway, subnet6 } = self;
-        Network { subnet: Some(subnet.into()), gateway: Some(gateway), subnet6, ..network }
+        let mut network =
+            Network { subnet: Some(subnet.into()), gateway: Some(gateway), subnet6, ..network };
+        network.leases.clear();
+        if let (IpAddr::V4(ipv4), Some(subnet6)) = (gateway, subnet6) {
+            let ipv6 = dual_stack::gateway_in(&network.spec, subnet, subnet6);
+            if network.ipv6_for(gateway) != Some(ipv6) {
+                network.leases.insert(ipv4, ipv6);
+            }
+        }
+        network
     }
 }
 

@@ -200,18 +200,7 @@ fn static_ipv6_address_selects_paired_ipv4_address() {
         ("", "fd00:9::1", Err("address fd00:9::1 of network net is the gateway address")),
         ("", "fd00:9::", Err("address fd00:9:: of network net is not a host address")),
         ("10.9.0.9", "fd00:9::9", Ok("10.9.0.9/28")),
-        (
-            "10.9.0.8",
-            "fd00:9::9",
-            Err("address fd00:9::9 of network net is paired with 10.9.0.9; the IPv6 address for \
-                 10.9.0.8 is fd00:9::8"),
-        ),
         ("10.8.0.1", "fd00:9::9", Err("address 10.8.0.1 is not in network net (10.9.0.0/28)")),
-        (
-            "",
-            "fd00:9::10",
-            Err("address fd00:9::10 of network net has no corresponding address in 10.9.0.0/28"),
-        ),
         ("", "fd00:8::9", Err("address fd00:8::9 is not in network net (fd00:9::/64)")),
         ("", "nine", Err("\"nine\" is not an IPv6 address (network net)")),
     ] {

@@ -39,7 +39,7 @@ pub(super) fn split(
     let mut remaining: Vec<Change> = changes.into_iter().filter(stays).collect();
     let nodes: BTreeSet<Key> = remaining.iter().filter_map(node_of).collect();
     remaining
-        .retain(|change| !matches!(change, Change::Expect { key, .. } if !nodes.contains(key)));
+        .retain(|change| !matches!(change, Change::Expect { key: key @ Key::Node(_), .. } if !nodes.contains(key)));
     Some((requeued, remaining))
 }
 

@@ -113,8 +113,16 @@ impl Isolation<'_> {
             if !old.subnet.is_empty() || !old.subnet6.is_empty() || old.lan.is_some() {
                 self.note("network", &name, "is an overlay network without a fixed subnet");
             }
-            let NetworkSpec { labels, mtu, internal, attachable, enable_ipv6, encrypted, .. } =
-                std::mem::take(old);
+            let NetworkSpec {
+                labels,
+                mtu,
+                internal,
+                attachable,
+                enable_ipv6,
+                encrypted,
+                bridge,
+                ..
+            } = std::mem::take(old);
             *old = NetworkSpec {
                 name,
                 labels,
@@ -123,6 +131,7 @@ impl Isolation<'_> {
                 attachable,
                 enable_ipv6,
                 encrypted,
+                bridge,
                 ..NetworkSpec::default()
             };
         }

@@ -1,6 +1,7 @@
 //! Normalizes a service's network attachments.
 
-use shoal_proto::v1::{NetworkAttachmentSpec, ServiceSpec, StackSpec};
+use shoal_proto::net::bridge;
+use shoal_proto::v1::{NetworkAttachmentSpec, NetworkSpec, ServiceSpec, StackSpec};
 
 use crate::lookup;
 use crate::store::Store;
@@ -28,6 +29,29 @@ pub(super) fn merge_duplicates(attached: &mut Vec<NetworkAttachmentSpec>) {
     *attached = merged;
 }
 
+/// Returns the spec of the network that a stack declares under `key`.
+pub(super) fn declared<'a>(
+    store: &'a Store,
+    stack: &'a StackSpec,
+    key: &str,
+) -> Option<&'a NetworkSpec> {
+    let declared = stack.networks.iter().find(|network| network.key == key)?;
+    let spec = declared.spec.as_ref()?;
+    Some(if declared.external { &*store.network_by_name(&spec.name)?.spec } else { spec })
+}
+
+/// Applies the default host address of the service's networks to its ports.
+pub(super) fn set_default_host_ip<'a>(
+    service: &mut ServiceSpec,
+    find: impl Fn(&str) -> Option<&'a NetworkSpec>,
+) {
+    let attached = service.task.iter().flat_map(|task| &task.networks);
+    bridge::set_default_host_ip(
+        &mut service.ports,
+        attached.filter_map(|one| find(&one.network_id)),
+    );
+}
+
 /// Removes the published ports of a stack's service that has only macvlan and ipvlan networks, and
 /// returns a warning. Docker ignores such ports, so they must not occupy the host's.
 pub(super) fn drop_lan_ports(
@@ -35,12 +59,7 @@ pub(super) fn drop_lan_ports(
     stack: &StackSpec,
     service: &mut ServiceSpec,
 ) -> Option<String> {
-    let is_lan = |key: &str| {
-        let declared = stack.networks.iter().find(|network| network.key == key)?;
-        let spec = declared.spec.as_ref()?;
-        let spec = if declared.external { &*store.network_by_name(&spec.name)?.spec } else { spec };
-        Some(spec.lan.is_some())
-    };
+    let is_lan = |key: &str| Some(declared(store, stack, key)?.lan.is_some());
     let warning = warn_if_only_lans(service, is_lan)?;
     service.ports.clear();
     Some(warning)

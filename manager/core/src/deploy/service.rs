@@ -34,6 +34,9 @@ fn resolve_names(
         task.networks
             .push(NetworkAttachmentSpec { network_id, ..NetworkAttachmentSpec::default() });
     }
+    network_attachments::set_default_host_ip(spec, |id| {
+        Some(&*store.network(id.parse().ok()?)?.spec)
+    });
     Ok(secrets_configs::resolve(store, spec)?)
 }
 

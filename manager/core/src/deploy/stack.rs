@@ -166,6 +166,7 @@ impl StackPass<'_, '_, '_> {
                 let keys = [first, declared.key.as_str()].map(str::to_owned);
                 return Err(DeployError::SameName { kind: "network", name: spec.name, keys });
             }
+            network::require_support(self.store, &spec)?;
             network::require_encryption(self.store, &spec, self.changes)?;
             let existing = self.store.network_by_name(&spec.name);
             let id = match existing {
@@ -314,6 +315,9 @@ impl StackPass<'_, '_, '_> {
             deployed
                 .warnings
                 .extend(network_attachments::drop_lan_ports(self.store, self.spec, &mut spec));
+            network_attachments::set_default_host_ip(&mut spec, |key| {
+                network_attachments::declared(self.store, self.spec, key)
+            });
             let mut spec = resolve(spec, networks);
             for used in secrets_configs::references_mut(&mut spec) {
                 if let Some((id, name)) = payloads.get(&(used.kind(), used.payload_id.clone())) {

@@ -425,9 +425,9 @@ impl SlotPass<'_> {
             let network = wanted.network_id.parse().ok();
             let network = network.and_then(|id| self.pass.store.network(id));
             network.is_some_and(|network| {
-                let address = allocator::requested_address(network, wanted);
                 network.id == held.network
-                    && address.is_ok_and(|address| address.parse() == Ok(held.address.addr()))
+                    && allocator::static_matches(network, wanted, held.address.addr())
+                        .contains(&true)
             })
         })
     }

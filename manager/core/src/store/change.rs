@@ -269,6 +269,11 @@ impl Changes {
         self.list.push(Change::Expect { version: object.meta().version, key: object.key() });
     }
 
+    /// Adds `later` after the changes that were recorded so far.
+    pub(crate) fn append(&mut self, later: Self) {
+        self.list.extend(later.list);
+    }
+
     /// Returns whether no changes were recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -392,6 +392,10 @@ impl From<&Network> for v1::Network {
             subnet: text_of(&network.subnet),
             gateway: text_of(&network.gateway),
             subnet6: text_of(&network.subnet6),
+            leases: Vec::from_iter(network.leases.iter().map(|(ipv4, ipv6)| v1::AddressPair {
+                address: ipv4.to_string(),
+                address6: ipv6.to_string(),
+            })),
         }
     }
 }
@@ -408,6 +412,11 @@ impl TryFrom<v1::Network> for Network {
             subnet: optional(&network.subnet, address)?,
             gateway: optional(&network.gateway, address)?,
             subnet6: optional(&network.subnet6, address)?,
+            leases: network
+                .leases
+                .iter()
+                .map(|one| Ok((address(&one.address)?, address(&one.address6)?)))
+                .collect::<Result<_, ConvertError>>()?,
         })
     }
 }

@@ -85,9 +85,31 @@ impl Store {
             }
             self.used_by.insert(key, by);
         }
+        changed.iter().try_for_each(|key| self.check_leases(before, *key))?;
         for key in changed.into_iter().filter(|key| self.object(*key).is_none()) {
             if let Some(by) = self.users(key).next() {
                 return Err(Conflict::InUse { key, by });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a network's new leases change no IPv6 address in use. The writer cannot ensure
+    /// this, because the allocation of a derived address does not modify the network.
+    fn check_leases(&self, before: &Self, by: Key) -> Result<(), Conflict> {
+        let Key::Network(network) = by else { return Ok(()) };
+        let Some((old, new)) = before.network(network).zip(self.network(network)) else {
+            return Ok(());
+        };
+        if old.leases == new.leases || (old.subnet, old.subnet6) != (new.subnet, new.subnet6) {
+            return Ok(());
+        }
+        for address in old.remapped_by(new) {
+            if let Some(holder) = before.address_holder(network, address)
+                && self.address_holder(network, address) == Some(holder)
+            {
+                let claim = unique_keys::Claim::Address { network, address }.into();
+                return Err(Conflict::Taken { claim, holder, by });
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Store objects with parsed IDs and states. The `shoal.v1` messages are their wire and disk format
 //! ([`super::convert`]).
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU64;
@@ -609,6 +610,8 @@ pub struct Network {
     pub gateway: Option<IpAddr>,
     /// The IPv6 subnet, once allocated. `None` if the network has no IPv6.
     pub subnet6: Option<Ipv6Net>,
+    /// IPv6 addresses that replace the derived addresses. A lease may outlive its holder.
+    pub leases: BTreeMap<Ipv4Addr, Ipv6Addr>,
 }
 
 impl Network {
@@ -620,7 +623,16 @@ impl Network {
     ) -> Self {
         let spec = Arc::new(spec);
         let meta = Meta::default();
-        Self { id, meta, spec, stack, subnet: None, gateway: None, subnet6: None }
+        Self {
+            id,
+            meta,
+            spec,
+            stack,
+            subnet: None,
+            gateway: None,
+            subnet6: None,
+            leases: BTreeMap::new(),
+        }
     }
 
     /// Returns the node of a local network, or `None` for a cluster network.
@@ -641,26 +653,20 @@ impl Network {
         }
     }
 
-    /// Returns the IPv4 address paired with an IPv6 address.
-    #[must_use]
-    pub fn ipv4_for(&self, ipv6: Ipv6Addr) -> Option<Ipv4Addr> {
-        match self.subnet? {
-            IpNet::V4(subnet) => self.pairs().to_ipv4(subnet, self.subnet6?, ipv6),
-            IpNet::V6(_) => None,
-        }
-    }
-
-    /// Returns the IPv4 addresses whose IPv6 mapping is affected by explicit pairs.
-    pub fn paired(&self) -> Vec<IpAddr> {
+    /// Returns the IPv4 addresses to which the pairs and leases of `new` give another IPv6 address.
+    pub(crate) fn remapped_by(&self, new: &Self) -> Vec<IpAddr> {
         let (Some(IpNet::V4(subnet)), Some(subnet6)) = (self.subnet, self.subnet6) else {
             return Vec::new();
         };
-        self.pairs().remapped(subnet, subnet6).into_iter().map(IpAddr::V4).collect()
+        let (old, new) = (self.pairs(), new.pairs());
+        let mut all = [old.remapped(subnet, subnet6), new.remapped(subnet, subnet6)].concat();
+        all.retain(|one| old.to_ipv6(subnet, subnet6, *one) != new.to_ipv6(subnet, subnet6, *one));
+        all.into_iter().map(IpAddr::V4).collect()
     }
 
-    /// Returns the explicit address pairs, which were validated on creation.
-    fn pairs(&self) -> AddressPairs {
-        AddressPairs::from_spec(&self.spec).unwrap_or_default()
+    /// Returns the leases and the pairs of the spec, which were validated on creation.
+    pub(crate) fn pairs(&self) -> AddressPairs {
+        AddressPairs::from_spec(&self.spec).unwrap_or_default().with_leases(self.leases.clone())
     }
 }
 

@@ -363,6 +363,7 @@ fn whole_objects() -> Vec<Object> {
     net.stack = Some(StackId::from_bits(1));
     net.subnet = Some("10.9.0.0/24".parse().unwrap());
     net.gateway = Some(ip("10.9.0.1"));
+    net.leases.insert("10.9.0.53".parse().unwrap(), "fd00:9::53".parse().unwrap());
     net.subnet6 = Some("fd00:9::/64".parse().unwrap());
     let mut web = service(1, "app_web", 3);
     web.stack = Some(StackId::from_bits(1));

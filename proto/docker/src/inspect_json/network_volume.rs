@@ -13,10 +13,9 @@ pub fn network(found: &GetNetworkResponse) -> Value {
     let spec = network.spec();
     let meta = network.meta.unwrap_or_default();
     let range = |subnet: &str, gateway: &str| {
-        // The IP range and auxiliary addresses apply only to IPv4.
         let (ip_range, reserved) = match subnet == network.subnet {
             true => (spec.ip_range.as_str(), spec.aux_addresses.clone()),
-            false => ("", BTreeMap::new()),
+            false => (spec.ip_range6.as_str(), spec.aux_addresses6.clone()),
         };
         object! {
             "Subnet": subnet,
@@ -47,6 +46,7 @@ pub fn network(found: &GetNetworkResponse) -> Value {
         (held.id.clone(), entry)
     });
     let mut options = spec.lan.clone().unwrap_or_default().options;
+    options.extend(spec.bridge().driver_options());
     if spec.encrypted {
         options.insert("encrypted".to_owned(), String::new());
     }

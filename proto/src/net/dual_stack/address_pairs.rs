@@ -9,12 +9,25 @@ use serde::{Deserialize, Serialize};
 
 use super::{DualStackError, requested_subnet, to_ipv4, to_ipv6};
 use crate::net::ip_range;
-use crate::v1::{AddressPair, NetworkSpec};
+use crate::v1::{AddressPair, Network, NetworkSpec};
 
-/// Overrides for a network's offset-based IPv4-to-IPv6 mapping. An IPv4 address displaced by an
-/// override gets the IPv6 address that the override freed, so the mapping stays one-to-one.
+/// Exceptions to a network's offset-based IPv4-to-IPv6 mapping, which stays one-to-one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AddressPairs(BTreeMap<Ipv4Addr, Ipv6Addr>);
+pub struct AddressPairs {
+    /// The pairs of the spec. A displaced IPv4 address gets the IPv6 address that the pair freed.
+    /// Flattened, because the state files of release 0.1 contain only this map.
+    #[serde(flatten)]
+    declared: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// The range that offsets refer to, if it is not the whole subnet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    range: Option<Ipv6Net>,
+    /// The allocator's pairs, which take precedence. A displaced IPv4 address has no IPv6 address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    leases: BTreeMap<Ipv4Addr, Ipv6Addr>,
+    /// The inverse of `leases`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    leased_to: BTreeMap<Ipv6Addr, Ipv4Addr>,
+}
 
 impl AddressPairs {
     /// Parses the address pairs in a network spec.
@@ -25,7 +38,8 @@ impl AddressPairs {
     /// gateway.
     pub fn from_spec(spec: &NetworkSpec) -> Result<Self, DualStackError> {
         let mut pairs = BTreeMap::new();
-        let Some(one) = spec.pairs.first() else { return Ok(Self(pairs)) };
+        let empty = Self { range: super::range(spec)?, ..Self::default() };
+        let Some(one) = spec.pairs.first() else { return Ok(empty) };
         let Some((subnet, subnet6)) =
             spec.subnet.parse::<Ipv4Net>().ok().zip(requested_subnet(spec)?)
         else {
@@ -59,7 +73,28 @@ impl AddressPairs {
             let pair = AddressPair { address: address.to_string(), address6: taken.to_string() };
             return Err(pair_error(&pair, format!("{taken} is the gateway address")));
         }
-        Ok(Self(pairs))
+        Ok(Self { declared: pairs, ..empty })
+    }
+
+    /// Returns the mapping of a network that the managers have validated.
+    #[must_use]
+    pub fn from_network(network: &Network) -> Self {
+        let parse = |one: &AddressPair| one.address.parse().ok().zip(one.address6.parse().ok());
+        let leases = network.leases.iter().filter_map(parse).collect();
+        Self::from_spec(network.spec()).unwrap_or_default().with_leases(leases)
+    }
+
+    /// Replaces the leases. Their IPv6 addresses must be distinct.
+    #[must_use]
+    pub fn with_leases(self, leases: BTreeMap<Ipv4Addr, Ipv6Addr>) -> Self {
+        let leased_to = leases.iter().map(|(ipv4, ipv6)| (*ipv6, *ipv4)).collect();
+        Self { leases, leased_to, ..self }
+    }
+
+    /// Returns the pairs that the allocator has assigned.
+    #[must_use]
+    pub fn leases(&self) -> &BTreeMap<Ipv4Addr, Ipv6Addr> {
+        &self.leases
     }
 
     /// Maps an IPv4 address to its IPv6 address like [`to_ipv6`], applying the overrides.
@@ -70,13 +105,25 @@ impl AddressPairs {
         subnet6: Ipv6Net,
         address: Ipv4Addr,
     ) -> Option<Ipv6Addr> {
-        if let Some(own) = self.0.get(&address) {
+        self.leases.get(&address).copied().or_else(|| {
+            let derived = self.derive_ipv6(subnet, self.range.unwrap_or(subnet6), address);
+            derived.filter(|derived| !self.leased_to.contains_key(derived))
+        })
+    }
+
+    fn derive_ipv6(
+        &self,
+        subnet: Ipv4Net,
+        subnet6: Ipv6Net,
+        address: Ipv4Addr,
+    ) -> Option<Ipv6Addr> {
+        if let Some(own) = self.declared.get(&address) {
             return Some(*own);
         }
         let mut found = to_ipv6(subnet, subnet6, address)?;
         // If a pair has claimed this address, use the address that the pair freed, which may itself
         // be claimed.
-        while let Some((taker, _)) = self.0.iter().find(|(_, taken)| **taken == found) {
+        while let Some((taker, _)) = self.declared.iter().find(|(_, taken)| **taken == found) {
             found = to_ipv6(subnet, subnet6, *taker)?;
         }
         Some(found)
@@ -91,11 +138,23 @@ impl AddressPairs {
         subnet6: Ipv6Net,
         address: Ipv6Addr,
     ) -> Option<Ipv4Addr> {
-        if let Some((own, _)) = self.0.iter().find(|(_, ipv6)| **ipv6 == address) {
+        self.leased_to.get(&address).copied().or_else(|| {
+            let derived = self.derive_ipv4(subnet, self.range.unwrap_or(subnet6), address);
+            derived.filter(|derived| !self.leases.contains_key(derived))
+        })
+    }
+
+    fn derive_ipv4(
+        &self,
+        subnet: Ipv4Net,
+        subnet6: Ipv6Net,
+        address: Ipv6Addr,
+    ) -> Option<Ipv4Addr> {
+        if let Some((own, _)) = self.declared.iter().find(|(_, ipv6)| **ipv6 == address) {
             return Some(*own);
         }
         let mut found = to_ipv4(subnet, subnet6, address)?;
-        while let Some(other) = self.0.get(&found) {
+        while let Some(other) = self.declared.get(&found) {
             found = to_ipv4(subnet, subnet6, *other)?;
         }
         Some(found)
@@ -104,8 +163,17 @@ impl AddressPairs {
     /// Returns the IPv4 addresses whose mapping is affected by the overrides.
     #[must_use]
     pub fn remapped(&self, subnet: Ipv4Net, subnet6: Ipv6Net) -> Vec<Ipv4Addr> {
-        let displaced = self.0.values().filter_map(|ipv6| to_ipv4(subnet, subnet6, *ipv6));
-        self.0.keys().copied().chain(displaced).collect()
+        let range = self.range.unwrap_or(subnet6);
+        let swapped = self.declared.values().filter_map(|ipv6| to_ipv4(subnet, range, *ipv6));
+        let displaced =
+            self.leases.values().filter_map(|ipv6| self.derive_ipv4(subnet, range, *ipv6));
+        self.declared
+            .keys()
+            .chain(self.leases.keys())
+            .copied()
+            .chain(swapped)
+            .chain(displaced)
+            .collect()
     }
 }
 
@@ -178,6 +246,17 @@ mod tests {
         let read = AddressPairs::from_spec(&spec(&[("10.1.0.2", "fd00:1::ffff")])).unwrap();
         let unmapped = read.to_ipv4(subnet, subnet6, "fd00:1::2".parse().unwrap());
         assert_eq!(unmapped, None, "no address was displaced, so the freed address is unused");
+    }
+
+    #[test]
+    fn serialized_form_extends_that_of_release_0_1() {
+        let old = AddressPairs::from_spec(&spec(&[("10.1.0.16", "fd00:1::16")])).unwrap();
+        assert_eq!(serde_json::to_string(&old).unwrap(), r#"{"10.1.0.16":"fd00:1::16"}"#);
+        let new = old.clone().with_leases([(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST)].into());
+        for pairs in [old, new] {
+            let text = serde_json::to_string(&pairs).unwrap();
+            assert_eq!(serde_json::from_str::<AddressPairs>(&text).unwrap(), pairs);
+        }
     }
 
     #[test]

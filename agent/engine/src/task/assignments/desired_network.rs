@@ -229,7 +229,11 @@ pub(crate) fn network(network: &Network) -> Option<net::Network> {
         internal: spec.internal,
         lan: spec.lan.as_ref().map(|lan| lan.parse()).transpose().ok()?,
         subnet6: network.subnet6.parse().ok(),
-        pairs: AddressPairs::from_spec(spec).unwrap_or_default(),
+        pairs: AddressPairs::from_network(network),
+        policy: net::TrafficPolicy {
+            disable_icc: spec.bridge().disable_icc,
+            disable_masquerade: spec.bridge().disable_masquerade,
+        },
     })
 }
 

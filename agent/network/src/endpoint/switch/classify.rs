@@ -33,6 +33,9 @@ const FRAGMENT_HEADER: u32 = 44;
 pub(super) fn program(anchor: u32, port: &Port) -> Vec<u64> {
     let mark = mark(&port.network);
     let switch = |p: &mut Program, restriction: u32| {
+        if port.network.policy.disable_icc {
+            return p.exit(DROP);
+        }
         p.set(Field::Mark, mark | restriction);
         guard::vouch(p);
         p.redirect(Arg::Number(anchor));

@@ -104,6 +104,13 @@ const KEYS: &[(&str, &str)] = &[
     ("gateway", "ipam.config.gateway"),
     ("ip_range", "ipam.config.ip_range"),
     ("aux_addresses", "ipam.config.aux_addresses"),
+    ("gateway6", "ipam.config[ipv6].gateway"),
+    ("ip_range6", "ipam.config[ipv6].ip_range"),
+    ("aux_addresses6", "ipam.config[ipv6].aux_addresses"),
+    ("bridge", "driver_opts"),
+    ("disable_icc", "com.docker.network.bridge.enable_icc"),
+    ("disable_masquerade", "com.docker.network.bridge.enable_ip_masquerade"),
+    ("bridge.host_ip", "com.docker.network.bridge.host_binding_ipv4"),
     ("mtu", "driver_opts.com.docker.network.driver.mtu"),
     ("encrypted", "driver_opts.encrypted"),
     ("docker_options", "driver_opts"),
@@ -181,6 +188,9 @@ pub(super) fn compose_value(field: &str, text: String) -> String {
         (_, Ok(bytes @ 1..)) if field.ends_with("_bytes") || is(field, "max_body") => {
             let unit = (bytes.trailing_zeros() / 10).min(3);
             format!("{}{}", bytes >> (10 * unit), ["", "K", "M", "G"][unit as usize])
+        }
+        _ if is(field, "disable_icc") || is(field, "disable_masquerade") => {
+            (text != "true").to_string()
         }
         _ if is(field, "is_template") => "golang".to_owned(),
         _ => text,

@@ -27,6 +27,7 @@ export function NetworkPage({ name }: { name: string }) {
     intervalMs: POLL_INTERVAL_MS,
   });
   if (!network) return <NotFound what={`Network ${name}`} />;
+  const bridge = network.spec?.bridge;
   return (
     <Page title={name} parent={{ label: "Networks", href: "/networks" }}>
       <Properties>
@@ -34,6 +35,11 @@ export function NetworkPage({ name }: { name: string }) {
           <Tags values={[network.subnet, network.subnet6].filter(Boolean)} />
         </Property>
         <Property name="Gateway">{network.gateway}</Property>
+        {bridge?.disableIcc && (
+          <Property name="Traffic between containers">Only through published ports</Property>
+        )}
+        {bridge?.disableMasquerade && <Property name="Masquerading">Off</Property>}
+        {bridge?.hostIp && <Property name="Default host address">{bridge.hostIp}</Property>}
         <Property name="Services">
           <ServiceLinks names={servicesOnNetwork(network.id).map(nameOf)} />
         </Property>

@@ -420,10 +420,10 @@ impl RuleBuilder<'_> {
             let rule = format!("-d {newcomer} -m mac --mac-source {} -j DROP", node_mac(*node));
             self.add(Table::Filter, "OVERLAY-IN", rule);
         }
-        self.add_per_network(Table::Filter, "OVERLAY-IN", |Subnet { subnet, .. }| {
-            format!("-s {subnet} -d {subnet} -j ACCEPT")
-        });
         let view = self.view;
+        for Subnet { subnet, .. } in view.networks.iter().filter(|one| !one.policy.disable_icc) {
+            self.add(Table::Filter, "OVERLAY-IN", format!("-s {subnet} -d {subnet} -j ACCEPT"));
+        }
         for (at, protocol, port) in &view.targets {
             let port = port.iptables();
             let rule = format!("-d {at} -p {protocol} -m {protocol} --dport {port} -j ACCEPT");

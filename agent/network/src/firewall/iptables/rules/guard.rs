@@ -17,6 +17,7 @@ impl RuleBuilder<'_> {
         let unfiltered = format!("-m mark --mark {UNFILTERED_MARK:#x}/{UNFILTERED_MASK:#x}");
         let clear = format!("{unfiltered} -j MARK --set-xmark 0x0/{MARK_MASK:#x}");
         self.add(Table::Mangle, "PREROUTING", clear);
+        self.block_icc();
         let (overlay, isolate) = (self.names.overlay(), self.chains.named("ISOLATE"));
         for device in [self.veths(), overlay.clone()] {
             let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED,DNAT";
@@ -30,6 +31,27 @@ impl RuleBuilder<'_> {
             format!("-s {subnet} -d {subnet} -i sh+ -j RETURN")
         });
         self.add(Table::Mangle, "ISOLATE", "-j DROP".to_owned());
+    }
+
+    /// Lets the local containers of networks without ICC reach their neighbors only through
+    /// published ports. These are on the gateway or outside the subnet, unlike VIPs.
+    fn block_icc(&mut self) {
+        let (view, veths, chain) = (self.view, self.veths(), self.chains.named("NO-ICC"));
+        for Subnet { subnet, gateway, .. } in
+            view.networks.iter().filter(|one| one.policy.disable_icc)
+        {
+            let is_new = "-m conntrack ! --ctstate RELATED,ESTABLISHED";
+            self.add(
+                Table::Mangle,
+                "FORWARD",
+                format!("-s {subnet} -d {subnet} -i {veths} {is_new} -j {chain}"),
+            );
+            for published in [format!("! --ctorigdst {subnet}"), format!("--ctorigdst {gateway}")] {
+                let rule = format!("-s {subnet} -m conntrack --ctstate DNAT {published} -j RETURN");
+                self.add(Table::Mangle, "NO-ICC", rule);
+            }
+            self.add(Table::Mangle, "NO-ICC", format!("-s {subnet} -j DROP"));
+        }
     }
 
     /// Lets only nodes open connections to this node's overlay address. Runs before DNAT, because

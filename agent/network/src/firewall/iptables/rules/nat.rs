@@ -191,6 +191,11 @@ impl RuleBuilder<'_> {
         self.add_per_network(Table::Nat, "EGRESS-SNAT", |one| {
             format!("-d {} -j RETURN", one.subnet)
         });
+        for Subnet { subnet, .. } in
+            view.networks.iter().filter(|one| one.policy.disable_masquerade)
+        {
+            self.add(Table::Nat, "EGRESS-SNAT", format!("-s {subnet} -j RETURN"));
+        }
         // Do not masquerade host processes, which could provoke a conntrack clash to be remapped to
         // an arbitrary port.
         self.add(Table::Nat, "EGRESS-SNAT", format!("{FROM_LOCAL_PROCESS} -j RETURN"));

@@ -38,6 +38,7 @@ fn range(number: u8) -> Subnet {
         subnet: format!("10.{number}.0.0/24").parse().unwrap(),
         gateway: address(number, 1),
         internal: false,
+        policy: Default::default(),
         is_shared: true,
         dns: Some(453),
     }

@@ -136,6 +136,7 @@ fn network(number: u8) -> Network {
         gateway: Ipv4Addr::new(10, 0, number, 1),
         subnet6: format!("fd00:0:0:{number}::/64").parse().ok(),
         pairs: Default::default(),
+        policy: Default::default(),
         internal: number > 2,
         lan: None,
     }

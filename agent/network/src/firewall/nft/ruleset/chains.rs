@@ -48,6 +48,7 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 ///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
+/// - Without ICC, containers reach each other only through DNAT from a host address, not a VIP.
 /// - The input chain runs before other firewalls, so that ports without endpoints reject rather
 ///   than drop.
 /// - Overlay routes exist before their network's rules. Traffic on them is dropped until then, or
@@ -104,6 +105,7 @@ pub(super) const CHAINS: &str = r#"
   }
   chain egress_snat {
     FROM_LOCAL_PROCESS return
+    FAMILY saddr @no_masquerade return
     FAMILY saddr . udp sport @preserved_ports masquerade to :udp sport
     jump source_ports
     masquerade
@@ -145,6 +147,11 @@ pub(super) const CHAINS: &str = r#"
     ECHO accept
     drop
   }
+  chain only_published {
+    ct status dnat ct original FAMILY daddr != @subnets return
+    ct status dnat ct original FAMILY daddr @gateways return
+    drop
+  }
   chain forward {
     type filter hook forward priority filter; policy accept;
     oifname "VETHS" meta priority set "FILTERED_CLASS" ct state established ct status assured tcp flags & syn == 0 accept
@@ -164,6 +171,7 @@ pub(super) const CHAINS: &str = r#"
     FROM_NODES
     oifname "ANCHOR" meta l4proto tcp reject with tcp reset
     oifname "ANCHOR" reject with UNREACHABLE
+    FAMILY saddr @no_icc FAMILY daddr @subnets jump only_published
     FAMILY saddr @internal FAMILY saddr . FAMILY daddr != @same_network drop
     FAMILY daddr @subnets ct status dnat tcp flags & (syn | rst) == 0 ct original proto-dst EPHEMERAL reject with tcp reset
     FAMILY daddr @subnets ct status dnat accept
@@ -306,7 +314,7 @@ pub(super) const REJECT_OVERLAY_TO_HOST: &str = "    iifname \"OVERLAY_DEVICE\" 
 
 /// Accepts overlay traffic only within one network or to the target of a published port, so that
 /// peers cannot use this node as a router.
-pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr . FAMILY daddr @same_network accept
+pub(super) const FROM_NODES: &str = r#"    iifname "OVERLAY_DEVICE" oifname != "ANCHOR" FAMILY saddr != @no_icc FAMILY saddr . FAMILY daddr @same_network accept
     iifname "OVERLAY_DEVICE" FAMILY daddr . meta l4proto . th dport @targets accept
     iifname "OVERLAY_DEVICE" jump target_ranges
     iifname "OVERLAY_DEVICE" oifname != "ANCHOR" drop

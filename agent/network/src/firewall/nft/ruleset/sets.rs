@@ -18,6 +18,8 @@ const SETS: &[(&str, &str)] = &[
     ("subnets", "type ADDRESS; flags interval;"),
     ("same_network", "type ADDRESS . ADDRESS; flags interval;"),
     ("internal", "type ADDRESS; flags interval;"),
+    ("no_icc", "type ADDRESS; flags interval;"),
+    ("no_masquerade", "type ADDRESS; flags interval;"),
     ("overlay_subnets", "type ADDRESS; flags interval;"),
     ("gateways", "type ADDRESS;"),
     ("gateway_of", "type ADDRESS : ADDRESS; flags interval;"),
@@ -97,6 +99,8 @@ pub(super) fn topology(view: &FirewallModel) -> BTreeSet<Element> {
             Element::new("gateways", [gateway()]),
         ]);
         all.extend(network.internal.then(|| subnet("internal")));
+        all.extend(network.policy.disable_icc.then(|| subnet("no_icc")));
+        all.extend(network.policy.disable_masquerade.then(|| subnet("no_masquerade")));
         all.extend(network.is_shared.then(|| subnet("overlay_subnets")));
         if let Some(port) = network.dns {
             let keys = [Element::new("dns", [gateway()]), subnet("dns_of")];

@@ -46,6 +46,7 @@ fn network(number: u8) -> Network {
         gateway: address(number, 1),
         subnet6: None,
         pairs: Default::default(),
+        policy: Default::default(),
         internal: false,
         lan: None,
     }

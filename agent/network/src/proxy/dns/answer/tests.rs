@@ -25,6 +25,7 @@ fn network(id: &str, number: u8) -> Network {
         gateway: Ipv4Addr::new(10, number, 0, 1),
         subnet6: None,
         pairs: Default::default(),
+        policy: Default::default(),
         internal: false,
         lan: None,
     }
