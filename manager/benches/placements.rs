@@ -136,6 +136,7 @@ fn cluster(nodes: u64) -> Store {
                 moving: false,
                 predecessors: Vec::new(),
                 storage_superseded: false,
+                manual_stop: Default::default(),
                 dormant: false,
                 colocated_tasks: Vec::new(),
             };

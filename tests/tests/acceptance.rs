@@ -34,4 +34,5 @@ mod session_stalls;
 mod socket_example;
 mod stack_restore;
 mod static_client;
+mod stopped_containers;
 mod total_loss;

@@ -7,5 +7,6 @@ mod network_options;
 mod networks;
 mod python;
 mod socket_mount;
+pub(crate) mod stack_containers;
 mod streams;
 pub(crate) mod swarm;

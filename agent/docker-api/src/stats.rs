@@ -67,7 +67,7 @@ fn document(container: &v1::ContainerSummary, previous: &Counters, current: &Cou
     });
     json!({
         "id": shoal_proto::docker_id(&container.id),
-        "name": format!("/{}", container.name),
+        "name": format!("/{}", shoal_docker::status::docker_name(container)),
         "read": time(current),
         "preread": time(previous),
         "pids_stats": { "current": current.pids, "limit": current.pids_limit },

@@ -19,6 +19,7 @@ pub(crate) mod registry_auth;
 mod secrets_configs;
 mod state_files;
 mod status_reports;
+mod task_commands;
 mod task_status_store;
 pub(crate) mod userns;
 mod writable_dirs;
@@ -65,6 +66,7 @@ pub(crate) use ports::{PortError, Ports, Publisher, host_port, port};
 pub use secrets_configs::Payloads;
 pub(crate) use state_files::StateFiles;
 pub(crate) use status_reports::{Reports, shorten};
+pub(crate) use task_commands::{StopOptions, TaskCommand, TaskCommands, TaskRequest};
 pub(crate) use task_status_store::StatusStore;
 pub(crate) use userns::UsernsPolicy;
 pub(crate) use writable_dirs::WritableDirStore;
@@ -151,6 +153,7 @@ pub struct Shared {
     /// Why this node accepts no new tasks, or `None` if it accepts them.
     pub unschedulable_reason: watch::Sender<Option<UnschedulableReason>>,
     pub(crate) restarts: Restarts,
+    pub(crate) task_commands: TaskCommands,
     /// The steps of the tasks whose turn to stop has come, or `None` unless the host shuts down.
     pub(crate) host_shutdown: watch::Sender<Option<BTreeMap<String, HostShutdownStep>>>,
     /// Tasks that are no longer assigned to this node but have not exited yet.

@@ -7,6 +7,7 @@ mod events;
 mod fencing;
 mod host_shutdown;
 pub(crate) mod mount_changes;
+pub(crate) mod names;
 mod orphaned;
 mod project_files;
 mod routed_ports;
@@ -36,7 +37,7 @@ pub use cleanup::collect_garbage;
 pub(crate) use cleanup::{purge_files, release, release_run};
 pub(crate) use container::{effective_spec, image_with, labels, name, settings};
 pub(crate) use events::emit_event;
-pub(crate) use stop::stop_manually;
+pub(crate) use stop::{is_controlled_in_place, live_successor, stop_manually, stop_signal};
 pub(crate) use template::expand_templates;
 
 use self::assignments::NetworkState;
@@ -55,7 +56,7 @@ pub(crate) fn find(node: &Node, text: &str) -> Result<Task, LookupError> {
         let named = TaskNames {
             id: task.id.clone(),
             service: &task.service_name,
-            short: service.map_or(&task.service_name, |service| &service.short_name).as_str(),
+            short: service.map_or_else(|| names::short_name(task), |one| one.short_name.as_str()),
             container: spec.map_or("", |spec| &spec.name),
             slot: task.slot,
             desired: task.desired_state(),
@@ -265,6 +266,7 @@ impl Tasks {
     fn remove(&mut self, id: &str) {
         let Some(worker) = self.workers.remove(id) else { return };
         worker.desired.send_replace(TaskState::Remove);
+        self.node.task_commands.close(id);
         let node = self.node.clone();
         let id = id.to_owned();
         node.leaving().insert(id.clone(), worker.task);
@@ -313,7 +315,8 @@ fn start(node: Node, mut task: Task, assigned: &Assigned) -> Worker {
     let (desired, wanted) = watch::channel(storage_reuse::desired(&task));
     let networks = task.networks.iter().filter_map(|one| assigned.networks.get(&one.network_id));
     let networks = networks.map(|one| (one.id.clone(), Network::clone(one))).collect();
-    let run = worker::run(node, task.clone(), networks, wanted);
+    let commands = node.task_commands.open(&task.id);
+    let run = worker::run(node, task.clone(), networks, wanted, commands);
     let handle = shoal_spawn::task(run.instrument(span(&task)));
     Worker { task, desired, handle }
 }

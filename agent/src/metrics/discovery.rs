@@ -64,7 +64,9 @@ pub(crate) async fn tasks(
     for service in store.services() {
         if label(service, "prometheus.io/scrape") == Some("true") {
             let tasks = store.service_tasks(service.id);
-            let tasks = tasks.filter(|task| task.is_live() && task.state() == TaskState::Running);
+            let tasks = tasks.filter(|task| {
+                task.is_live() && !task.is_suspended() && task.state() == TaskState::Running
+            });
             groups.extend(tasks.filter_map(|task| task_group(&store, service, task, network)));
         }
     }

@@ -48,7 +48,8 @@ pub(crate) enum Command {
     Start(lifecycle::Start),
     /// Stop one or more running containers
     ///
-    /// Sends the container's stop signal, then SIGKILL after the grace period.
+    /// Sends the container's stop signal, then SIGKILL after the grace period. The container of a
+    /// service with Compose semantics stays stopped until you start it or deploy its stack.
     Stop(lifecycle::Stop),
     /// Restart one or more containers
     Restart(lifecycle::Stop),

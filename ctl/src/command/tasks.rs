@@ -11,7 +11,8 @@ use shoal_docker::object;
 use shoal_docker::status::{desired, health, name_of, state};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    Health, ListNodesRequest, ListTasksRequest, Node, NodeState, Task, TaskActivity, TaskState,
+    Health, ListNodesRequest, ListTasksRequest, ManualState, Node, NodeState, Task, TaskActivity,
+    TaskState,
 };
 
 use super::ListArgs;
@@ -228,7 +229,12 @@ fn row(task: &Task, name: String, node: &ListedNode, no_trunc: bool) -> Row {
 fn current(task: &Task, no_trunc: bool) -> String {
     let state = state(task);
     let status = task.status();
-    let word = capitalized(&state.to_string());
+    let word = match status.manual_state() {
+        ManualState::Stopped if !state.is_terminal() => "Stopped".to_owned(),
+        ManualState::Restarting => "Restarting".to_owned(),
+        ManualState::Paused => return "Paused".to_owned(),
+        _ => capitalized(&state.to_string()),
+    };
     let since = format!("{word} {}", time::ago(status.since.as_ref()).to_lowercase());
     let detail = match state {
         _ if state.is_terminal() => "",

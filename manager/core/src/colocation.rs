@@ -217,7 +217,7 @@ pub(crate) fn waiting_reason(
     };
     let has_container = |(service, share): &(&str, Share)| {
         companion(service, *share).is_some_and(|one| match one.state() {
-            TaskState::Running => true,
+            TaskState::Running => *share == Share::Volumes || !one.status.is_stopped_manually(),
             TaskState::Starting => one.status.pid != 0,
             state => *share == Share::Volumes && state.is_terminal(),
         })

@@ -15,6 +15,7 @@ mod job;
 mod job_runs;
 mod leader_state;
 mod long_running;
+pub mod manual_stop;
 mod network_recreation;
 mod new_ports;
 mod new_task;
@@ -123,7 +124,14 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         let desired =
             if in_progress { concurrent.min(completions - completed.min(completions)) } else { 0 };
         let running = job::running(store, service);
-        return ServiceCounts { running, desired, completed, completions, updated: running };
+        return ServiceCounts {
+            running,
+            desired,
+            completed,
+            completions,
+            updated: running,
+            stopped: 0,
+        };
     }
     let running = store.service_tasks(service.id).filter(|task| {
         task.is_healthy() && task.desired <= TaskState::Running && is_reported(store, task)
@@ -140,7 +148,9 @@ pub fn counts(store: &Store, service: &Service) -> ServiceCounts {
         };
         // Completed slots are not expected to run.
         counts.completed = completed_slots(store, service).min(wanted);
-        counts.desired = if service.is_stopped() { 0 } else { wanted - counts.completed };
+        let wanted = if service.is_stopped() { 0 } else { wanted - counts.completed };
+        counts.stopped = (manual_stop::slots(store, service).len() as u64).min(wanted);
+        counts.desired = wanted - counts.stopped;
     }
     counts
 }

@@ -344,6 +344,7 @@ pub(crate) fn task(number: u128, service: &Service, slot: u64) -> Task {
         moving: false,
         predecessors: Vec::new(),
         storage_superseded: false,
+        manual_stop: Default::default(),
         dormant: false,
         colocated_tasks: Vec::new(),
     }

@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, ServiceId, StackId};
 
 use crate::lookup::{self, LookupError};
 use crate::orchestrator::counts;
+use crate::orchestrator::manual_stop;
 use crate::stack_history::drift;
 use crate::store::{Node, Object, Payload, Service, Stack, Store, Task};
 use crate::{scheduler, secrets_configs};
@@ -110,7 +111,7 @@ pub fn stack_summary(store: &Store, stack: &Stack) -> StackSummary {
         tasks.running += counts.running;
         tasks.desired += counts.desired;
         services += 1;
-        stopped_services += u64::from(service.is_stopped());
+        stopped_services += u64::from(manual_stop::is_stopped(store, service));
     }
     StackSummary {
         stack: Some(stack.into()),

@@ -10,6 +10,7 @@ use shoal_core::alert::notifier::{self, NotifierError};
 use shoal_core::alert::outbox::Batch;
 use shoal_core::alert::{archive, silence};
 use shoal_core::lookup::{self, LookupError};
+use shoal_core::orchestrator::manual_stop::is_stopped;
 use shoal_core::store::{Alert, Node, Notifier, Object, Store};
 use shoal_proto::StatusExt;
 use shoal_proto::api::time::proto_duration;
@@ -203,7 +204,7 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
     let is_ready = |node: &Arc<Node>| node.is_connected();
     let is_reachable =
         |node: &Arc<Node>| Some(!unreachable.contains(&node.raft_id?.get()) && is_ready(node));
-    let started = store.services().map(Arc::as_ref).filter(|one| !one.is_stopped());
+    let started = store.services().map(Arc::as_ref).filter(|one| !is_stopped(store, one));
     let is_healthy = shoal_core::view::service_health(store);
     GetClusterStatusResponse {
         leader: String::new(),
@@ -215,7 +216,10 @@ fn status(store: &Store, unreachable: &BTreeSet<u64>) -> GetClusterStatusRespons
         nodes: Some(count(store.nodes().map(is_ready))),
         managers: Some(count(store.nodes().filter_map(is_reachable))),
         services: Some(count(started.map(is_healthy))),
-        stopped_services: store.services().map(|service| u32::from(service.is_stopped())).sum(),
+        stopped_services: store
+            .services()
+            .map(|service| u32::from(is_stopped(store, service)))
+            .sum(),
         notes: [
             shoal_core::recovery::drill_notes(store),
             shoal_core::edge::port_warnings(store, store.services()),

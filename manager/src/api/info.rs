@@ -30,7 +30,9 @@ impl Shared {
     pub(super) fn describe(&self, store: &Store) -> GetInfoResponse {
         let Self { info, raft, .. } = self;
         let managers = store.nodes().filter(|node| node.spec.role() == NodeRole::Manager);
-        let running = store.tasks().filter(|task| task.state() == TaskState::Running);
+        let running = store.tasks().filter(|task| {
+            task.state() == TaskState::Running && !task.status.is_stopped_manually()
+        });
         GetInfoResponse {
             cluster_id: store.cluster().map(|one| one.state.id.clone()).unwrap_or_default(),
             version: info.version.clone(),

@@ -68,7 +68,9 @@ pub fn scope(entry: &HistoryEntry) -> &'static str {
 fn matches_name(entry: &HistoryEntry, value: &str) -> bool {
     let digits = entry.id.strip_prefix("sha256:").unwrap_or(&entry.id);
     let is_tag = |(name, _): (&str, &str)| entry.kind == "image" && name == value;
+    let task = attribute(entry, "com.docker.swarm.task.name");
     entry.name == value
+        || task.rsplit_once('.').is_some_and(|(slot, _)| value == slot || value == task)
         || entry.name.rsplit_once(':').is_some_and(is_tag)
         || entry.id.starts_with(value)
         || digits.starts_with(value)
@@ -102,6 +104,7 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
             "stack" => {
                 let is_of = entry.name.strip_prefix(value.as_str());
                 (entry.kind == "stack" && is_match)
+                    || attribute(entry, shoal_proto::spec::label::STACK_LABEL) == value
                     || is_of.is_some_and(|rest| rest.starts_with('_'))
             }
             // Service and node filters also match the events of their tasks.

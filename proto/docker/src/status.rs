@@ -30,6 +30,17 @@ pub fn health_name(health: Health) -> &'static str {
     }
 }
 
+/// Returns the name that the Docker API shows for a container.
+pub fn docker_name(container: &ContainerSummary) -> &str {
+    if container.compose_name.is_empty() { &container.name } else { &container.compose_name }
+}
+
+/// Returns all names of a container. Those of a task include `SERVICE.SLOT` and its Compose name.
+pub(crate) fn all_names(container: &ContainerSummary) -> [&str; 3] {
+    let slot = container.name.strip_suffix(&container.id).and_then(|rest| rest.strip_suffix('.'));
+    [&container.name, docker_name(container), slot.unwrap_or(&container.name)]
+}
+
 /// Returns whether the container is running, paused or waiting to restart.
 pub fn is_up(container: &ContainerSummary) -> bool {
     let status = container.state.as_ref().map(|state| state.status()).unwrap_or_default();

@@ -151,13 +151,13 @@ fn stack_and_compose_project_never_share_a_running_service(agent: &Agent, docker
                    -l com.docker.compose.service=db -l com.docker.compose.oneoff";
     agent.must(&deploy);
     docker.must(&words(&format!("run --rm {options}=True busybox true")));
-    docker.must(&words(&format!("create --name shop-db-1 {options}=False busybox sleep 600")));
-    docker.must_fail(&["start", "shop-db-1"], "ctl stack rm shop");
+    docker.must(&words(&format!("create --name shop_db_1 {options}=False busybox sleep 600")));
+    docker.must_fail(&["start", "shop_db_1"], "ctl stack rm shop");
 
     agent.must(&["stack", "rm", "shop"]);
-    docker.must(&["start", "shop-db-1"]);
+    docker.must(&["start", "shop_db_1"]);
     let refused = agent.expect_exit(1, &deploy).stderr;
     assert!(refused.contains("docker compose -p shop down"), "{refused}");
-    docker.must(&["rm", "-f", "shop-db-1"]);
+    docker.must(&["rm", "-f", "shop_db_1"]);
     agent.must(&deploy);
 }

@@ -32,7 +32,7 @@ const DEPLOYER: &str = "
     PlanStack PullImage PushImage RemoveClusterVolume RemoveConfig RemoveImage RemoveSecret
     RemoveService RemoveStack RemoveVolume ReplicateImage ResetVolume ResolveImage RestartContainer
     RestoreVolume RollbackService RollbackStack ScaleService SetServiceRunState SetStackRunState
-    GetStackRestore RestoreStack StartVolumeImport StopContainer
+    GetStackRestore RestoreStack StartContainer StartVolumeImport StopContainer
     TagImage TopContainer UpdateConfig UpdateSecret UpdateService ValidateProject";
 const NODE_SERVICES: [&str; 7] =
     ["Audit", "Blobs", "StateBackups", "Dispatcher", "NodeCa", "Raft", "VolumeTransfer"];

@@ -126,7 +126,11 @@ impl Step {
             Fault::KillContainers => {
                 for container in agent.must(&["ps", "-q"]).lines() {
                     // The operation may have stopped the container already.
-                    let _ = agent.ctl(&["kill", container]);
+                    let pid = agent.ctl(&["inspect", "-f", "{{.State.Pid}}", container]).stdout;
+                    // `ctl kill` would be a manual stop rather than a crash.
+                    if !["", "0"].contains(&pid.trim()) {
+                        let _ = agent.on_node("kill").args(["-9", pid.trim()]).output();
+                    }
                 }
             }
             Fault::CutPower => {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use shoal_docker::filter::{ancestor, container as filter};
 use shoal_docker::inspect_json;
 use shoal_docker::mapping::container::IdForm;
-use shoal_docker::status::is_up;
+use shoal_docker::status::{docker_name, is_up};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{InspectContainerRequest, ListContainersRequest};
 
@@ -47,9 +47,10 @@ pub(super) async fn inspect(
     query: Query,
 ) -> Result<Json<Value>> {
     let request = InspectContainerRequest { container: name.clone(), sizes: query.flag("size") };
-    let found = api.client.containers.inspect_container(request).await?.into_inner();
-    if found.summary.is_none() || found.config.is_none() {
+    let mut found = api.client.containers.inspect_container(request).await?.into_inner();
+    let (Some(summary), Some(config)) = (&found.summary, &mut found.config) else {
         return Err(ApiError::not_found("container", &name));
-    }
+    };
+    config.name = docker_name(summary).to_owned();
     Ok(Json(inspect_json::container(&found, IdForm::Docker).to_json()))
 }

@@ -62,10 +62,9 @@ fn running_task(node: &Node, volume: &str, service: &str) -> Option<Task> {
     task::all(node).into_iter().find(|task| {
         task.service_name == service
             && mounts(task, volume)
-            && node
-                .statuses
-                .status(&task.id)
-                .is_some_and(|status| status.state() == TaskState::Running)
+            && node.statuses.status(&task.id).is_some_and(|status| {
+                status.state() == TaskState::Running && !status.is_suspended()
+            })
     })
 }
 

@@ -1,4 +1,4 @@
-//! Tracks the tasks that an operator restarted with `ctl restart`.
+//! Tracks the tasks with Swarm semantics that an operator restarted with `ctl restart`.
 
 use std::collections::BTreeSet;
 

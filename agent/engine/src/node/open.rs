@@ -172,6 +172,7 @@ async fn open(config: NodeConfig) -> anyhow::Result<Node> {
         host_shutdown: watch::Sender::default(),
         unschedulable_reason: watch::Sender::default(),
         restarts: Restarts::default(),
+        task_commands: Default::default(),
         leaving: Mutex::default(),
     };
     Ok(Node { shared: Handle::new(shared) })

@@ -12,25 +12,23 @@ mod port_forward;
 mod prune;
 mod stats;
 mod streams;
+mod task_lifecycle;
 mod top;
 mod wait;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use shoal_proto::api::time::std_duration;
 use shoal_proto::spec::log::{Retention, no_effect_reason};
 use shoal_proto::spec::signal;
 use shoal_proto::v1;
-use shoal_proto::v1::{
-    ContainerRequest, ContainerResponse, ListContainersResponse, RestartCondition, Task,
-};
+use shoal_proto::v1::{ContainerRequest, ContainerResponse, ListContainersResponse};
 use tokio_stream::StreamExt;
 
 use super::{OpError, OpStream};
-use crate::node::Node;
+use crate::Caller;
+use crate::node::{Node, TaskCommand};
 use crate::standalone::{StandaloneContainer, StandaloneContainers, Target, port_warning};
-use crate::{Caller, task};
 
 /// Operations on this node's containers.
 pub(crate) struct ContainerOps {
@@ -65,11 +63,7 @@ impl ContainerOps {
     fn find_standalone(&self, name: &str) -> Result<Arc<StandaloneContainer>, OpError> {
         match self.target(name)? {
             Target::Standalone(container) => Ok(container),
-            Target::Task(task) => Err(OpError::Conflict(format!(
-                "{0}.{1} is a container of service {0}, which is managed by the cluster; use \
-                 \"ctl restart {0}.{1}\", \"ctl service scale {0}=N\" or \"ctl service rm {0}\"",
-                task.service_name, task.slot
-            ))),
+            Target::Task(task) => Err(task_lifecycle::managed(&task)),
         }
     }
 
@@ -91,26 +85,16 @@ impl ContainerOps {
             .map_err(|error| OpError::Failed(error.to_string()))
     }
 
-    /// Stops or restarts a task's container. Warns if the service will replace a stopped task.
-    async fn stop_task(
-        &self,
-        task: &Task,
-        how: (Option<i32>, Option<Duration>),
-        restart: bool,
-    ) -> Result<ContainerResponse, OpError> {
-        let ended = task::stop_manually(self.node(), task, how, restart).await;
-        ended.map_err(|error| OpError::TaskNotRunning(error.to_string()))?;
-        let policy = task.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
-        let mut warnings = Vec::new();
-        if !restart && policy.condition() != RestartCondition::None {
-            let service = &task.service_name;
-            warnings.push(format!(
-                "{service}.{} was stopped, but its service will start a replacement; \"ctl \
-                 service scale {service}=0\" keeps it stopped",
-                task.slot
-            ));
+    async fn set_paused(&self, name: &str, paused: bool) -> Result<ContainerResponse, OpError> {
+        match self.target(name)? {
+            Target::Standalone(container) => {
+                self.standalone.pause(&container, paused).await?;
+                self.persist_and_reply(&container).await
+            }
+            Target::Task(task) => {
+                task_lifecycle::run(self.node(), &task, TaskCommand::Pause(paused)).await
+            }
         }
-        Ok(ContainerResponse { id: task.id.clone(), warnings, unchanged: false })
     }
 }
 
@@ -172,7 +156,12 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let container = self.find_standalone(&request.container)?;
+        let container = match self.target(&request.container)? {
+            Target::Standalone(container) => container,
+            Target::Task(task) => {
+                return task_lifecycle::run(self.node(), &task, TaskCommand::Start).await;
+            }
+        };
         // The start repeats a refusal and records it in the container's state.
         let warnings = self.check_mounts(&container).unwrap_or_default();
         let unchanged = container.is_up();
@@ -200,10 +189,15 @@ impl ContainerOps {
         match self.target(&request.container)? {
             Target::Standalone(container) => {
                 let unchanged = !container.may_run();
+                if unchanged {
+                    task_lifecycle::reject_hidden(self.node(), &request.container)?;
+                }
                 self.standalone.stop(&container, grace, signal).await?;
                 Ok(ContainerResponse { unchanged, ..self.persist_and_reply(&container).await? })
             }
-            Target::Task(task) => self.stop_task(&task, (signal, grace), false).await,
+            Target::Task(task) => {
+                task_lifecycle::run(self.node(), &task, TaskCommand::Stop((signal, grace))).await
+            }
         }
     }
 
@@ -221,7 +215,9 @@ impl ContainerOps {
                     Err(failure) => Err(OpError::Failed(failure.message)),
                 }
             }
-            Target::Task(task) => self.stop_task(&task, (signal, grace), true).await,
+            Target::Task(task) => {
+                task_lifecycle::run(self.node(), &task, TaskCommand::Restart((signal, grace))).await
+            }
         }
     }
 
@@ -238,9 +234,7 @@ impl ContainerOps {
                 return self.persist_and_reply(container).await;
             }
             Target::Task(task) => {
-                let killed =
-                    crate::container::send_signal(&self.node().runtime, &task.id, number).await;
-                killed?;
+                return task_lifecycle::run(self.node(), task, TaskCommand::Kill(number)).await;
             }
         }
         done(target.id())
@@ -250,25 +244,26 @@ impl ContainerOps {
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let container = self.find_standalone(&request.container)?;
-        self.standalone.pause(&container, true).await?;
-        self.persist_and_reply(&container).await
+        self.set_paused(&request.container, true).await
     }
 
     pub(crate) async fn unpause_container(
         &self,
         request: ContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let container = self.find_standalone(&request.container)?;
-        self.standalone.pause(&container, false).await?;
-        self.persist_and_reply(&container).await
+        self.set_paused(&request.container, false).await
     }
 
     pub(crate) async fn rename_container(
         &self,
         request: v1::RenameContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let container = self.find_standalone(&request.container)?;
+        let container = match self.target(&request.container)? {
+            Target::Standalone(container) => container,
+            Target::Task(task) => {
+                return Err(task_lifecycle::refuse_recreation(self.node(), &task).await);
+            }
+        };
         self.standalone.rename(&container, &request.name).await?;
         self.persist_and_reply(&container).await
     }
@@ -277,7 +272,13 @@ impl ContainerOps {
         &self,
         request: v1::RemoveContainerRequest,
     ) -> Result<ContainerResponse, OpError> {
-        let container = self.find_standalone(&request.container)?;
+        let container = match self.target(&request.container)? {
+            Target::Standalone(container) => container,
+            Target::Task(task) if request.force => {
+                return Err(task_lifecycle::refuse_recreation(self.node(), &task).await);
+            }
+            Target::Task(task) => return Err(task_lifecycle::managed(&task)),
+        };
         self.standalone.remove(&container, request.force, request.volumes).await?;
         self.persist_and_reply(&container).await
     }
@@ -337,6 +338,7 @@ impl ContainerOps {
             }
             Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
         };
+        inspect::add_compose_names(&self.standalone, found.summary.as_mut_slice());
         if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
             inspect::add_size(self.node(), summary, &caller).await;
         }

@@ -49,6 +49,7 @@ impl StandaloneContainers {
             config.name = name::generate(bits, |name| self.is_taken(name));
         } else {
             name::check(&config.name).map_err(StandaloneError::Invalid)?;
+            self.reject_task_name(&config.name)?;
             if let Ok(other) = self.find(&config.name)
                 && other.name() == config.name
             {
@@ -180,6 +181,7 @@ impl StandaloneContainers {
         let _naming = self.shared.naming.lock().await;
         let name = name::strip_slash(name);
         name::check(name).map_err(StandaloneError::Invalid)?;
+        self.reject_task_name(name)?;
         if let Some(other) = self.all().iter().find(|one| one.name() == name) {
             let message = format!("the name {name:?} is taken");
             return Err(StandaloneError::NameInUse {

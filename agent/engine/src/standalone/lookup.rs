@@ -41,10 +41,23 @@ impl StandaloneContainers {
             return Ok(());
         }
         match task::find(self.node(), text) {
-            Ok(task) if text.contains(&task.id) => Ok(()),
+            Ok(task) if task::names::is_container_name(&task, text) => Ok(()),
             Err(LookupError::Missing { .. }) => Ok(()),
             _ => Err(StandaloneError::Missing(text.to_owned())),
         }
+    }
+
+    /// Fails if a task's container has the name. A second container would hide it, and usually
+    /// write to the same volumes.
+    pub(super) fn reject_task_name(&self, name: &str) -> Result<(), StandaloneError> {
+        let Some(id) = task::names::holders(self.node()).remove(name) else { return Ok(()) };
+        let assigned = self.node().statuses.assignments();
+        let service = assigned.task(&id).map_or("", |task| &task.service_name);
+        let message = format!(
+            "the name {name:?} is already in use by a container of service {service}; choose \
+             another name, or remove that service or its stack first"
+        );
+        Err(StandaloneError::NameInUse { name: name.to_owned(), id, message })
     }
 
     /// Resolves a name or ID. Full names take precedence over ID prefixes, and standalone

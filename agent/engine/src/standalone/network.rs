@@ -117,7 +117,8 @@ impl StandaloneContainers {
             let Some(name) = NamespaceMode::parse(mode).container() else { continue };
             *mode = match self.target(name) {
                 Ok(super::Target::Task(task)) if !is_id_of(&task.id, name) => {
-                    let slot = Some(format!(".{}", task.slot)).filter(|slot| name.ends_with(slot));
+                    let slot = Some(format!(".{}", task.slot))
+                        .filter(|slot| name.replace('-', ".").ends_with(slot));
                     let name = format!("{}{}", task.service_name, slot.unwrap_or_default());
                     NamespaceMode::Container(&name).to_string()
                 }

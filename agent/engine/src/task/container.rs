@@ -23,7 +23,7 @@ use crate::host;
 use crate::node::{Node, port};
 use crate::span;
 
-fn rejected(error: impl ToString) -> TaskError {
+pub(super) fn rejected(error: impl ToString) -> TaskError {
     TaskError::Rejected(error.to_string())
 }
 

@@ -7,8 +7,9 @@ use crate::node::EventLog;
 /// Records an event of a task's container.
 pub(crate) fn emit_event(events: &EventLog, task: &Task, action: &str, more: &[(&str, String)]) {
     let Some(spec) = task.spec.as_ref().and_then(|spec| spec.container.as_ref()) else { return };
+    let name = super::names::compose_name(task).unwrap_or_else(|| super::name(task));
     let labels = super::labels(task, spec.labels.clone());
-    events.add_container(action, (&task.id, &super::name(task)), &spec.image, labels, more);
+    events.add_container(action, (&task.id, &name), &spec.image, labels, more);
 }
 
 /// Records the events for a change of a task's status.

@@ -108,12 +108,15 @@ pub(crate) fn inject(
                 false => (dir.clone(), READ_ONLY),
             };
             let path = dir.join(number.to_string());
-            project_files::write(&tree, &path, range)
-                .and_then(|()| match used.writable {
-                    true => project_files::write(&tree, &mount_changes::original(&path), None),
-                    false => Ok(()),
-                })
-                .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
+            // A container that is started again keeps what it has written.
+            if !mount_changes::original(&path).exists() {
+                project_files::write(&tree, &path, range)
+                    .and_then(|()| match used.writable {
+                        true => project_files::write(&tree, &mount_changes::original(&path), None),
+                        false => Ok(()),
+                    })
+                    .map_err(|error| anyhow!("cannot write {}: {error}", path.display()))?;
+            }
             mounts.push(spec::mount("bind", &path, &target, &options)?);
             continue;
         }

@@ -1,22 +1,48 @@
-//! Stops task containers, including manual stops and restarts on the node. The managers then
-//! replace a stopped task according to its restart policy, and always replace a restarted one.
+//! Stops task containers. With Swarm semantics, a manual stop or restart ends the task. The managers
+//! then replace a stopped task according to its restart policy, and always replace a restarted task.
 
 use std::time::Duration;
 
 use anyhow::bail;
-use shoal_proto::v1::Task;
+use shoal_proto::v1::{Semantics, Task, TaskState};
 
 use super::container::image_of;
+use super::storage_reuse::{created_version, desired, is_same_slot};
 use crate::container;
 use crate::node::Node;
+
+/// Returns whether commands stop and start the task's container without replacing the task.
+pub(crate) fn is_controlled_in_place(task: &Task) -> bool {
+    task.spec().semantics() == Semantics::Compose && task.job_iteration == 0
+}
+
+/// Returns the task on this node that replaces `task` and has not terminated.
+pub(crate) fn live_successor(node: &Node, task: &Task) -> Option<Task> {
+    let assigned = node.statuses.assignments();
+    let later = assigned.tasks().filter(|one| {
+        is_same_slot(one, task)
+            && created_version(one) > created_version(task)
+            && desired(one) <= TaskState::Running
+            && !node.statuses.status(&one.id).unwrap_or_default().state().is_terminal()
+    });
+    later.min_by_key(|one| created_version(one)).cloned()
+}
+
+/// Returns the stop signal of a task's container.
+pub(crate) async fn stop_signal(node: &Node, task: &Task) -> i32 {
+    let image = image_of(node, &task.id).await;
+    let own = image.as_ref().and_then(|image| image.config.config().as_ref());
+    let own = own.and_then(|own| own.stop_signal().as_deref());
+    container::stop_signal(task.spec().container(), own)
+}
 
 /// Stops a task's container. `signal` and `grace` default to the container's settings.
 pub(super) async fn stop(node: &Node, task: &Task, signal: Option<i32>, grace: Option<Duration>) {
     let spec = task.spec().container();
-    let image = image_of(node, &task.id).await;
-    let own = image.as_ref().and_then(|image| image.config.config().as_ref());
-    let own = own.and_then(|own| own.stop_signal().clone());
-    let signal = signal.unwrap_or_else(|| container::stop_signal(spec, own.as_deref()));
+    let signal = match signal {
+        Some(signal) => signal,
+        None => stop_signal(node, task).await,
+    };
     let exited = || async {
         // If waiting fails, the container has exited or is waited for again later.
         let _ = node.runtime.wait(&task.id).await;

@@ -1,6 +1,8 @@
 //! Drives a task through its states: accepted, preparing, ready, starting, running and a terminal
 //! state. The status is also saved, so that a restarted agent can resume the task.
 
+mod manual;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
@@ -8,11 +10,11 @@ use nix::sys::signal::Signal;
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::spec::image_name;
 use shoal_proto::v1::{
-    ContainerSpec, Health, HostShutdownStep, Network, Task, TaskActivity, TaskState, TaskStatus,
-    UnhealthyAction,
+    ContainerSpec, Health, HostShutdownStep, ManualState, Network, Task, TaskActivity, TaskState,
+    TaskStatus, UnhealthyAction,
 };
 use shoal_runtime::{ContainerState, ExitStatus, RuntimeError};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
@@ -23,7 +25,7 @@ use super::{
     volume_files,
 };
 use crate::container::{UNKNOWN_EXIT_CODE, health, hook, host_mounts};
-use crate::node::{Node, shorten};
+use crate::node::{Node, TaskRequest, shorten};
 
 /// How long a job retry waits for the managers to learn that the job completed while this node was
 /// unreachable.
@@ -52,6 +54,8 @@ enum StopReason {
     /// A host shutdown stopped the container, and no agent recorded its exit.
     Interrupted(Option<ExitStatus>),
     Unhealthy(String),
+    /// An operator stopped the container, which does not end the task.
+    Manual,
 }
 
 /// Drives a task from its saved state to a terminal state.
@@ -60,6 +64,7 @@ pub(super) async fn run(
     task: Task,
     networks: BTreeMap<String, Network>,
     desired: watch::Receiver<TaskState>,
+    commands: mpsc::UnboundedReceiver<TaskRequest>,
 ) {
     let status = node.statuses.status(&task.id).unwrap_or_default();
     let mut worker = Worker {
@@ -70,6 +75,7 @@ pub(super) async fn run(
         status,
         was_never_healthy: false,
         leaves_data: true,
+        commands: manual::Commands::new(commands),
     };
     if worker.status.state().is_terminal() {
         // The task finished before this agent started, but the manager may not know yet.
@@ -83,6 +89,10 @@ pub(super) async fn run(
         outcome = worker.execute() => outcome,
         never = fencing::keep_renewed(&node.lease, &node.runtime, &id), if is_fenced => match never {},
     };
+    if matches!(outcome, Ok(StopReason::Manual)) {
+        // The host is shutting down. The next agent resumes the task with its container stopped.
+        return;
+    }
     volume_files::restore_after(&node, &worker.task).await;
     worker.finish(outcome).await;
     // Make the final status durable, because no manager may be reachable. Otherwise, the managers
@@ -102,6 +112,7 @@ struct Worker {
     was_never_healthy: bool,
     /// Whether anything that the task wrote is needed after it has stopped.
     leaves_data: bool,
+    commands: manual::Commands,
 }
 
 impl Worker {
@@ -138,7 +149,10 @@ impl Worker {
         activity: TaskActivity,
         message: impl Into<String>,
     ) {
-        self.status.set_state(state);
+        // The task remains running while its container is started again.
+        if self.status.state() != TaskState::Running || state.is_terminal() {
+            self.status.set_state(state);
+        }
         self.status.set_activity(activity);
         self.status.since = Some(timestamp(since));
         self.status.message = message.into();
@@ -187,6 +201,14 @@ impl Worker {
     }
 
     async fn execute(&mut self) -> Result<StopReason, TaskError> {
+        let mut end = self.first_run().await?;
+        while matches!(end, StopReason::Manual) && self.until_started().await? {
+            end = Box::pin(self.run_again()).await?;
+        }
+        Ok(end)
+    }
+
+    async fn first_run(&mut self) -> Result<StopReason, TaskError> {
         if self.status.state() >= TaskState::Starting {
             return self.resume().await;
         }
@@ -245,6 +267,9 @@ impl Worker {
         self.status.lineage = inherited.lineage;
         self.status.anonymous_volumes = inherited.anonymous_volumes;
         self.status.container_id.clone_from(&self.task.id);
+        if self.inherits_stop() {
+            return Box::pin(self.create_stopped(&prepared)).await;
+        }
         self.save();
         // Boxing frees the large state of a step when it ends, rather than when the task exits.
         let pid = Box::pin(container::start(
@@ -316,6 +341,7 @@ impl Worker {
         let done = tokio::select! {
             done = hook::run(&self.node, &self.task.id, "post_start", &hooks, None) => Some(done),
             () = Self::until_shutdown(&mut desired) => None,
+            request = self.commands.next_stop() => return Ok(Box::pin(self.handle(request)).await),
         };
         let error = match done {
             Some(Ok(())) => return Ok(None),
@@ -337,6 +363,9 @@ impl Worker {
 
     /// Resumes supervising a container that a previous agent started.
     async fn resume(&mut self) -> Result<StopReason, TaskError> {
+        if matches!(self.status.manual_state(), ManualState::Stopped | ManualState::Restarting) {
+            return Box::pin(self.resume_stop()).await;
+        }
         let is_interrupted =
             self.status.is_stopped_by_host() || self.node.runtime.was_terminated(&self.task.id);
         let ended = if is_interrupted { StopReason::Interrupted } else { StopReason::Exited };
@@ -346,6 +375,7 @@ impl Worker {
                 self.status.set_host_shutdown(HostShutdownStep::Unspecified);
                 // An interrupted commit or backup may have left the container paused.
                 if self.node.runtime.is_paused(&self.task.id)
+                    && self.status.manual_state() != ManualState::Paused
                     && let Err(error) = self.node.runtime.pause(&self.task.id, false)
                 {
                     tracing::warn!(task.id = self.task.id, %error, "cannot unpause the container");
@@ -402,9 +432,13 @@ impl Worker {
         let image = container::image_of(&self.node, &self.task.id).await;
         let image = image.as_ref().and_then(|image| image.health_check.as_ref());
         let check = health::Check::resolve(&self.spec(), image);
+        let is_restart = self.status.manual_state() == ManualState::Restarting;
+        if is_restart {
+            self.status.set_manual_state(ManualState::Unspecified);
+        }
         match &check {
             // A previous agent already reported it as running, so keep that timestamp.
-            _ if self.status.state() == TaskState::Running => self.publish(),
+            _ if self.status.state() == TaskState::Running && !is_restart => self.publish(),
             None => {
                 self.report_since(started_at, TaskState::Running, TaskActivity::None, "running")
             }
@@ -419,10 +453,13 @@ impl Worker {
                 );
             }
         }
+        if is_restart {
+            self.complete_start();
+        }
         let node = self.node.clone();
         let id = self.task.id.clone();
         let mut desired = self.desired.clone();
-        let (verdicts, mut inbox) = tokio::sync::mpsc::channel(1);
+        let (verdicts, mut inbox) = mpsc::channel(1);
         let command = check.as_ref().map(health::Check::command).unwrap_or_default();
         let mut ports = PortWatcher::new(&node);
         let checks = check
@@ -435,6 +472,11 @@ impl Worker {
             tokio::select! {
                 exit = &mut exit => break StopReason::Exited(exit.ok().flatten()),
                 () = Self::until_shutdown(&mut desired) => break StopReason::Shutdown,
+                request = self.commands.next() => {
+                    if let Some(end) = Box::pin(self.handle(request)).await {
+                        break end;
+                    }
+                }
                 step = host_shutdown::next_step(&node, &id, self.status.host_shutdown()) => {
                     self.report_host_shutdown(step).await;
                 }
@@ -472,7 +514,11 @@ impl Worker {
             }
         }
         match end {
-            StopReason::Exited(_) | StopReason::Interrupted(_) => {}
+            StopReason::Exited(_) if self.commands.was_signaled => {
+                self.status.set_manual_state(ManualState::Stopped);
+                return Ok(Box::pin(self.record_stop()).await);
+            }
+            StopReason::Exited(_) | StopReason::Interrupted(_) | StopReason::Manual => {}
             StopReason::Shutdown | StopReason::Unhealthy(_) => {
                 stop(&self.node, &self.task, None, None).await;
             }
@@ -482,7 +528,8 @@ impl Worker {
 
     /// Reports a health check's verdict. Returns a stop reason if the container must be stopped.
     fn update_health(&mut self, verdict: health::HealthUpdate) -> Option<StopReason> {
-        let is_running = self.status.state() == TaskState::Running;
+        let is_running =
+            self.status.state() == TaskState::Running && self.status.health() != Health::Starting;
         let action = self.task.spec.as_ref().map(|spec| spec.on_unhealthy()).unwrap_or_default();
         let (health, message) = match (verdict, action) {
             (health::HealthUpdate::Starting(output), _) => {
@@ -554,7 +601,7 @@ impl Worker {
             Ok(StopReason::Shutdown | StopReason::Unhealthy(_)) => {
                 self.node.runtime.wait(&self.task.id).await.unwrap_or_default()
             }
-            Err(_) => None,
+            Ok(StopReason::Manual) | Err(_) => None,
         };
         let from = self.status.state();
         let ran = outcome.is_ok();
@@ -565,7 +612,10 @@ impl Worker {
             Err(TaskError::Failed(_, code)) => startup::is_own_failure(*code),
             _ => false,
         };
-        self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_EXIT_CODE));
+        if !self.status.is_stopped_manually() {
+            self.status.set_manual_state(ManualState::Unspecified);
+            self.status.exit_code = exit.map(|exit| exit.code).or(ran.then_some(UNKNOWN_EXIT_CODE));
+        }
         self.status.oom_killed = exit.is_some_and(|exit| exit.oom_killed);
         self.status.pid = 0;
         self.status.ports.clear();
@@ -588,7 +638,7 @@ impl Worker {
             Ok(StopReason::Interrupted(_)) => {
                 (TaskState::Shutdown, "stopped by a host shutdown", String::new())
             }
-            Ok(StopReason::Shutdown) | Err(TaskError::Shutdown) => {
+            Ok(StopReason::Shutdown | StopReason::Manual) | Err(TaskError::Shutdown) => {
                 (TaskState::Shutdown, "shut down", String::new())
             }
             Ok(StopReason::Exited(_)) if unwanted => {
@@ -619,6 +669,7 @@ impl Worker {
         let ended_at = exit.map_or_else(SystemTime::now, |exit| exit.finished_at);
         self.status.failed_during_startup = state == TaskState::Failed
             && command_failed
+            && !self.commands.has_restarted
             && (self.was_never_healthy || startup::is_in_progress(&self.status, ended_at));
         let since = self.status.since.filter(|_| from == TaskState::Running);
         let run_time = since.and_then(|at| ended_at.duration_since(system_time(&at)).ok());

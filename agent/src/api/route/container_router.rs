@@ -13,7 +13,7 @@ use shoal_core::lookup::{self, LookupError};
 use shoal_core::store::{Store, Task};
 use shoal_engine::{StandaloneContainers, StandaloneError};
 use shoal_manager::ca::Credentials;
-use shoal_proto::v1::{ErrorReason, RemoveContainerRequest, TaskState};
+use shoal_proto::v1::{ErrorReason, Health, RemoveContainerRequest, TaskState};
 use shoal_proto::{NodeId, StatusExt};
 use shoal_rpc::auth::Principal;
 use shoal_rpc::client::EXACT_CONTAINER_KEY;
@@ -335,11 +335,14 @@ impl ContainerRouter {
     }
 }
 
-/// Waits until the slot's replacement task is running or has terminated.
+/// Waits until the restarted container, or the task that replaces it, is running or has terminated.
 async fn wait_for_replacement(manager: &RunningManager, before: &Task) {
     let is_next = |task: &Task| {
+        if task.id == before.id {
+            return ![0, before.status.pid].contains(&task.status.pid)
+                && task.status.health() != Health::Starting;
+        }
         task.slot == before.slot
-            && task.id != before.id
             && task.meta.created_version > before.meta.created_version
             && task.state() >= TaskState::Running
             && task.desired <= TaskState::Running

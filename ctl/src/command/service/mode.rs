@@ -40,6 +40,14 @@ pub(super) fn replicas(service: &Service, counts: &ServiceCounts) -> String {
             format!("{}/{} (stopped)", counts.running, mode.replicas)
         }
         _ if service.is_stopped() => format!("{running} (stopped)"),
+        _ if counts.stopped > 0 => {
+            format!(
+                "{}/{} ({} stopped)",
+                counts.running,
+                counts.desired + counts.stopped,
+                counts.stopped
+            )
+        }
         Some(Mode::ReplicatedJob(_) | Mode::GlobalJob(_)) => {
             format!("{running} ({}/{} completed)", counts.completed, counts.completions)
         }

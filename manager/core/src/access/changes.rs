@@ -184,11 +184,15 @@ impl Policy<'_> {
         self.check_service(service).map_err(|denied| denied.within("service", name))
     }
 
-    /// Rejects `SERVICE` and `SERVICE.SLOT` of another user's service. The container would receive
-    /// that user's `exec` and `cp`.
+    /// Rejects `SERVICE`, `SERVICE.SLOT` and `STACK-SERVICE-SLOT` of another user's service. The
+    /// container would receive that user's `exec` and `cp`.
     fn check_container_name(&self, name: &str) -> Result<(), Denied> {
         let prefixes = name.match_indices('.').map(|(end, _)| &name[..end]).chain([name]);
-        let mut services = prefixes.filter_map(|prefix| self.store.service_by_name(prefix));
+        let composed = self.store.services().filter(|one| {
+            shoal_proto::lookup::compose_slot(name, &one.spec.name, &one.short_name).is_some()
+        });
+        let mut services =
+            prefixes.filter_map(|prefix| self.store.service_by_name(prefix)).chain(composed);
         let Some(other) = services.find(|one| !self.manages_id(one.stack)) else { return Ok(()) };
         let subject =
             format!("container_name {name}, which refers to service {},", other.spec.name);

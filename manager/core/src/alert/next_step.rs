@@ -6,6 +6,7 @@ use shoal_proto::v1::{
 };
 
 use super::planned;
+use crate::orchestrator::manual_stop;
 use crate::placement::{PlacementRules, Violation};
 use crate::store::{Node, Service, Store, Task, Volume};
 use crate::volume::unavailable::Unavailable;
@@ -81,7 +82,7 @@ pub(super) fn failed_job(store: &Store, job: &Service) -> String {
 pub(super) fn not_running(store: &Store, service: &Service, task: &Task) -> String {
     if let Some(other) = planned::failed_dependency(store, service, task) {
         let name = &other.spec.name;
-        return match other.is_stopped() {
+        return match manual_stop::is_stopped(store, other) {
             true => format!("Start its dependency with `ctl service start {name}`."),
             false => format!("Fix its dependency first: see `ctl service ps {name}`."),
         };

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use shoal_proto::api::time::{abs_diff, system_time};
-use shoal_proto::v1::{RunState, TaskActivity, TaskState, VolumeOperationKind};
+use shoal_proto::v1::{
+    Health, ManualState, RunState, TaskActivity, TaskState, VolumeOperationKind,
+};
 use shoal_proto::{ServiceId, Timestamp};
 
 use crate::ingress::health::ready_tasks;
@@ -87,7 +89,8 @@ pub(super) fn is_held(store: &Store, service: &Service) -> bool {
     volumes.flat_map(|volume| held_services(store, volume)).any(|held| held.id == service.id)
 }
 
-/// Returns whether a service has no healthy task because the managers are replacing it.
+/// Returns whether a service has no healthy task because the managers are replacing it, or because
+/// an operator has just stopped its container.
 fn is_restarting(store: &Store, service: &Service, now: SystemTime) -> bool {
     let is_recent = |at: &Timestamp| abs_diff(now, system_time(at)) < MAX_RESTART_PERIOD;
     let is_replacement = |task: &Arc<Task>| {
@@ -100,12 +103,19 @@ fn is_restarting(store: &Store, service: &Service, now: SystemTime) -> bool {
             && is_recent(&task.meta.created_at)
             && predecessor(store, task).is_some_and(is_stopped)
     };
+    // Only a container that was started again is running before its first health check.
+    let is_manual = |task: &Arc<Task>| {
+        task.state() == TaskState::Running
+            && (task.status.manual_state() != ManualState::Unspecified
+                || task.status.health() == Health::Starting)
+            && task.status.since.as_ref().is_some_and(is_recent)
+    };
     let newest = || store.service_tasks(service.id).max_by_key(|task| task.order());
     let is_stopping = service.run.state() == RunState::Restarting
         && service.run.changed_at.as_ref().is_some_and(is_recent);
     !service.is_job()
         && ready_tasks(store, service).next().is_none()
-        && (is_stopping || newest().is_some_and(is_replacement))
+        && (is_stopping || newest().is_some_and(|task| is_replacement(task) || is_manual(task)))
 }
 
 /// Returns the previous task in a task's slot.

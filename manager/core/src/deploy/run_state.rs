@@ -8,8 +8,8 @@ use shoal_proto::v1::{
 use shoal_proto::{Feature, ServiceId};
 
 use crate::clock_random::Context;
-use crate::orchestrator::retry_now;
 use crate::orchestrator::run_state::{dependencies, incomplete_dependency, with_state};
+use crate::orchestrator::{manual_stop, retry_now};
 use crate::store::{Changes, Service, Store};
 use crate::upgrade::cluster_protocol;
 
@@ -68,7 +68,10 @@ pub fn set_run_state<'a>(
         }
         match state {
             RunState::Started if service.is_job() => {}
-            RunState::Started => retry_now(store, service, context, changes),
+            RunState::Started => {
+                retry_now(store, service, context, changes);
+                manual_stop::cancel(store, service, context, changes);
+            }
             _ => response.warnings.extend(stop_warnings(store, service)),
         }
         if service.run.state() != state {
@@ -108,7 +111,9 @@ fn affected<'a>(
     }
     if state != RunState::Stopped {
         let needed = dependencies(store, all.values().copied().collect(), |_| true);
-        all.extend(needed.into_iter().filter(|(_, service)| service.is_stopped()));
+        all.extend(
+            needed.into_iter().filter(|(_, service)| manual_stop::is_stopped(store, service)),
+        );
     }
     all.into_values().collect()
 }

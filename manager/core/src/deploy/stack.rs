@@ -362,6 +362,16 @@ impl StackPass<'_, '_, '_> {
                     validate::immutable_fields(old, &spec)?;
                     let mut new =
                         revision::with_spec(self.store, old, spec, "deployed", self.context);
+                    // An update replaces the stopped containers of other specs.
+                    let mut tasks = self.store.service_tasks(old.id);
+                    if tasks.any(|task| task.is_suspended() && new.service.is_current(task)) {
+                        orchestrator::manual_stop::cancel(
+                            self.store,
+                            old,
+                            self.context,
+                            self.changes,
+                        );
+                    }
                     if new.service == **old && !old.is_job() {
                         orchestrator::retry_now(self.store, old, self.context, self.changes);
                         if orchestrator::is_safe_to_resume(self.store, old, self.context.now) {

@@ -158,6 +158,9 @@ impl Reports {
             if !Feature::HostShutdowns.is_in(crate::upgrade::cluster_protocol(store)) {
                 status.host_shutdown = 0;
             }
+            if !Feature::ManualStops.is_in(crate::upgrade::cluster_protocol(store)) {
+                status.manual_state = 0;
+            }
             if store.task(id).is_some_and(|task| is_update(&task.status, &status)) {
                 batch.bytes += status.encoded_len();
                 batch.changes.push(Change::Report { task: id, status });

@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use shoal_proto::api::time::{system_time, timestamp};
-use shoal_proto::v1::{Health, PortSpec, RoutedPort, TaskState, TaskStatus};
+use shoal_proto::v1::{Health, PortSpec, RoutedPort, Semantics, TaskState, TaskStatus};
 
 pub use crate::node::{ObservedError, check_description, check_name};
 use crate::store::Task;
@@ -39,6 +39,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         other_ports: port.other_ports.iter().take(MAX_ROUTED_PORTS).copied().collect(),
         ..*port
     });
+    let is_compose = task.spec.semantics() == Semantics::Compose;
     Some(TaskStatus {
         since,
         routed_ports: routed_ports.collect(),
@@ -47,6 +48,7 @@ pub fn sanitize_status(task: &Task, report: TaskStatus, now: SystemTime) -> Opti
         error: truncate(&report.error, MAX_TEXT_LEN),
         mount_warning: truncate(&report.mount_warning, MAX_TEXT_LEN),
         host_shutdown: report.host_shutdown().into(),
+        manual_state: if is_compose { report.manual_state().into() } else { 0 },
         activity: report.activity().into(),
         container_id: truncate(&report.container_id, MAX_TEXT_LEN),
         health: Health::try_from(report.health).unwrap_or(Health::None).into(),

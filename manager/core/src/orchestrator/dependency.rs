@@ -19,9 +19,8 @@ pub(super) fn unmet(store: &Store, service: &Service) -> Option<String> {
 pub(super) fn unsatisfiable(store: &Store, service: &Service) -> Option<String> {
     let mut required = service.spec.depends_on.iter().filter(|dependency| dependency.required);
     let unchecked = required.find(|dependency| {
-        let is_unchecked = |task: &Arc<Task>| {
-            task.state() == TaskState::Running && task.status.health() == Health::None
-        };
+        let is_unchecked =
+            |task: &Arc<Task>| task.is_healthy() && task.status.health() == Health::None;
         let other = store.service_by_name(&dependency.service);
         dependency.condition() == DependencyCondition::Healthy
             && other.is_some_and(|other| current_tasks(store, other).any(is_unchecked))
@@ -92,6 +91,7 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
     // An optional dependency is only awaited until its first failure.
     let has_failed = |task: &Arc<Task>| {
         matches!(task.state(), TaskState::Failed | TaskState::Rejected)
+            || task.is_suspended()
             || dependency.condition() == DependencyCondition::Healthy
                 && task.status.health() == Health::Unhealthy
     };
@@ -111,6 +111,7 @@ pub(super) fn is_met(store: &Store, dependency: &Dependency) -> bool {
         return !done.is_empty() && done.len() as u64 >= wanted;
     }
     current_tasks(store, other).any(|task| match (dependency.condition(), task.state()) {
+        _ if task.status.is_stopped_manually() => false,
         (DependencyCondition::Healthy, TaskState::Complete) => {
             task.status.health() == Health::Healthy || !dependency.required
         }

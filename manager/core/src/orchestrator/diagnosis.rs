@@ -67,7 +67,12 @@ pub(crate) fn diagnose<'a>(store: &'a Store, service: &Service, now: SystemTime)
             true => last.state() == TaskState::Complete,
             false => is_finished_work(store, service, last),
         };
-        if !is_stable && !is_complete && !has_finished && !store.is_lost(last) {
+        if !is_stable
+            && !last.is_suspended()
+            && !is_complete
+            && !has_finished
+            && !store.is_lost(last)
+        {
             found.add_slot(service, last, &tasks, now);
         }
     }

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use shoal_proto::v1::{TaskSpec, TaskState, UpdateState};
+use shoal_proto::v1::{ManualStop, TaskSpec, TaskState, UpdateState};
 
 use super::fencing::{self, Lost};
 use super::leader_state::LeaderState;
@@ -18,8 +18,8 @@ use super::slots::{self, Eviction, EvictionRules, by_slot};
 use super::update_budget::Budget;
 use super::updater::{self, Plan};
 use super::{
-    dependency, global, host_shutdown, new_task, reaper, remove_task, replicated, slot_storage,
-    stop, supersede_storage, unreachable_reason,
+    dependency, global, host_shutdown, manual_stop, new_task, reaper, remove_task, replicated,
+    slot_storage, stop, supersede_storage, unreachable_reason,
 };
 use crate::clock_random::{Context, earliest};
 use crate::store::{Attachment, Changes, Predecessor, Service, ServiceMode, Slot, Store, Task};
@@ -478,13 +478,22 @@ impl SlotPass<'_> {
             }),
             false => ran.any(|other| other.spec_version == spec_version),
         };
-        (!is_restart).then_some(reason)
+        (!is_restart || manual_stop::is_canceled(self.tasks)).then_some(reason)
+    }
+
+    fn manual_stop(&self, spec_version: u64) -> ManualStop {
+        manual_stop::for_next_task(self.pass.service, self.tasks, spec_version)
     }
 
     /// Describes what prevents a task of `spec_version` from starting, if anything.
     fn blocked(&self, own: Option<&Task>, spec_version: u64) -> Option<String> {
         if let Some(reason) = self.unmet(own, spec_version) {
             return Some(reason.to_owned());
+        }
+        if self.manual_stop(spec_version) == ManualStop::Inherited
+            && let Some(reason) = manual_stop::waiting_reason(self.pass.store, own)
+        {
+            return Some(reason);
         }
         if host_shutdown::was_interrupted(self.tasks.iter().copied())
             && let Some(reason) = host_shutdown::waiting_reason(
@@ -523,8 +532,12 @@ impl SlotPass<'_> {
         }
         let waiting_for = self.blocked(Some(task), task.spec_version).unwrap_or_default();
         let desired = if waiting_for.is_empty() { TaskState::Running } else { TaskState::Ready };
-        if desired != task.desired || waiting_for != task.waiting_for {
-            changes.update(context, Task { desired, waiting_for, ..task.clone() });
+        let manual_stop = self.manual_stop(task.spec_version);
+        if desired != task.desired
+            || waiting_for != task.waiting_for
+            || manual_stop != task.manual_stop
+        {
+            changes.update(context, Task { desired, waiting_for, manual_stop, ..task.clone() });
         }
     }
 
@@ -555,6 +568,7 @@ impl SlotPass<'_> {
         let mut task = new_task::task(self.pass.service, (spec, spec_version), position, context);
         task.pinned_node = self.node;
         task.failures = failures;
+        task.manual_stop = self.manual_stop(spec_version);
         task.first_start = is_first_start(self.tasks, spec_version);
         if let Some(until) = not_before {
             delay_start(&mut task, self.tasks.last().map(|last| &***last), until);

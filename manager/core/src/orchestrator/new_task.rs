@@ -49,6 +49,7 @@ pub(super) fn task(
         moving: false,
         predecessors,
         storage_superseded: false,
+        manual_stop: Default::default(),
         dormant: false,
         colocated_tasks: Vec::new(),
     }

@@ -65,7 +65,9 @@ pub(crate) fn retry_now(
     for task in store.service_tasks(service.id).filter(is_given_up) {
         changes.update(context, Task { desired: TaskState::Shutdown, ..(**task).clone() });
     }
-    let pauses = |task: &&Arc<Task>| task.is_live() && task.held_until(context.now).is_some();
+    let pauses = |task: &&Arc<Task>| {
+        task.is_live() && !task.is_suspended() && task.held_until(context.now).is_some()
+    };
     for task in store.service_tasks(service.id).filter(pauses) {
         super::stop(
             task,

@@ -191,6 +191,8 @@ impl<'a> View<'a> {
     fn is_filled(&self, slot: Slot) -> bool {
         let is_job = self.service.is_job();
         self.in_slot(slot).filter(|task| self.is_newest(task)).any(|task| match task.state() {
+            // Scaling does not start a stopped container, so it must not wait for it.
+            _ if task.is_suspended() => !self.must_complete,
             TaskState::Running => {
                 !self.must_complete
                     && task.is_healthy()

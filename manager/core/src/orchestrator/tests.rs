@@ -5,6 +5,7 @@
 mod dependency;
 mod global;
 mod job;
+mod manual_stop;
 mod nodes;
 mod rebalance;
 mod removal;

@@ -17,6 +17,7 @@ use crate::allocator::Allocator;
 use crate::clock_random::Context;
 use crate::deploy::DeploySummary;
 use crate::network_change;
+use crate::orchestrator::manual_stop;
 use crate::orchestrator::{self, LeaderState};
 use crate::scheduler::Scheduler;
 use crate::store::{Changes, Conflict, Object, Service, Slot, Store, Task};
@@ -111,7 +112,10 @@ fn note_existing_volumes(store: &Store, [before, after]: [&StackSpec; 2], plan: 
 /// Lists the stopped services that start as changed. Their state is not part of a snapshot.
 fn add_starts(before: &Store, services: &[Arc<Service>], changes: &mut Vec<ObjectDiff>) {
     for service in services.iter().filter(|service| !service.is_stopped()) {
-        if !before.service(service.id).is_some_and(|old| old.is_stopped()) {
+        if !before
+            .service(service.id)
+            .is_some_and(|old| old.is_stopped() || !manual_stop::slots(before, old).is_empty())
+        {
             continue;
         }
         let field = FieldDiff {

@@ -290,6 +290,7 @@ impl Task {
             moving: task.moving,
             predecessors: task.predecessors.iter().map(Into::into).collect(),
             storage_superseded: task.storage_superseded,
+            manual_stop: task.manual_stop.into(),
             dormant: task.dormant,
             colocated_tasks: task.colocated_tasks.iter().map(Into::into).collect(),
         }
@@ -372,6 +373,7 @@ impl TryFrom<v1::Task> for Task {
                 .map(TryInto::try_into)
                 .collect::<Result<_, ConvertError>>()?,
             storage_superseded: task.storage_superseded,
+            manual_stop: task.manual_stop.try_into().unwrap_or_default(),
             dormant: task.dormant,
             colocated_tasks: task
                 .colocated_tasks

@@ -305,12 +305,18 @@ fn task_changed(store: &Store, old: &Task, new: &Task) -> Option<EntryBuilder> {
         };
         return Some(builder.with("exitCode", code).with("error", reason));
     }
+    if new.status.is_stopped_manually() != old.status.is_stopped_manually() {
+        let action = if new.status.is_stopped_manually() { "stop" } else { "start" };
+        return Some(task(store, action, new));
+    }
     if now == TaskState::Running && before < now {
         let health = if new.is_healthy() { "" } else { "unhealthy" };
         return Some(task(store, "start", new).with("health", health));
     }
     let health = new.status.health();
-    let is_reported = now == TaskState::Running && health != old.status.health();
+    let is_reported = now == TaskState::Running
+        && health != old.status.health()
+        && health >= shoal_proto::v1::Health::Healthy;
     // The action format matches Docker's.
     is_reported.then(|| task(store, &format!("health_status: {health}"), new))
 }

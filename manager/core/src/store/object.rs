@@ -14,10 +14,10 @@ use shoal_proto::api::time::system_time;
 use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ClusterState, GenericResource, Health, JobStatus, NodeCondition, NodeDescription, NodeRole,
-    NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, RunState, RunStatus, ServiceSpec,
-    StackSpec, TaskActivity, TaskSpec, TaskState, TaskStatus, UpdateState, UpdateStatus,
-    VolumeClaim, VolumeCopy,
+    ClusterState, GenericResource, Health, JobStatus, ManualState, ManualStop, NodeCondition,
+    NodeDescription, NodeRole, NodeSpec, NodeStatus, PayloadKind, PayloadSpec, PortSpec, RunState,
+    RunStatus, ServiceSpec, StackSpec, TaskActivity, TaskSpec, TaskState, TaskStatus, UpdateState,
+    UpdateStatus, VolumeClaim, VolumeCopy,
 };
 use shoal_proto::{
     ContainerId, IdError, NetworkId, NodeId, PayloadId, ServiceId, StackId, TaskId, Timestamp,
@@ -475,6 +475,8 @@ pub struct Task {
     /// Whether the slot has moved on to other storage, so that this task's storage will not be
     /// reused.
     pub storage_superseded: bool,
+    /// How a manual stop carries over between the tasks of the slot.
+    pub manual_stop: ManualStop,
     /// Whether the task's slot is not needed at present: it was scaled down, or it belongs to a
     /// global service and its node is drained or ineligible. The node keeps its storage.
     pub dormant: bool,
@@ -533,7 +535,17 @@ impl Task {
     /// Returns whether the task is running and passes its health check, if it has one.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.state() == TaskState::Running && self.status.health() != Health::Unhealthy
+        self.state() == TaskState::Running
+            && matches!(self.status.health(), Health::None | Health::Healthy)
+            && self.status.manual_state() == ManualState::Unspecified
+    }
+
+    /// Returns whether the task fills its slot with a container that an operator has stopped or
+    /// paused, or is about to replace a stopped container.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        let inherits = self.manual_stop == ManualStop::Inherited && !self.had_container();
+        self.is_live() && (self.status.is_suspended() || inherits)
     }
 
     /// Returns whether a container, and therefore storage, was ever created for the task.

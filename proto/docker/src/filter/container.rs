@@ -7,7 +7,7 @@ use shoal_proto::v1::{ContainerStatus, ContainerSummary, PortSpec};
 use shoal_proto::{Timestamp, native_id};
 
 use super::{Filter, FilterError, has_label, name_patterns, parse_bool, passes_filters};
-use crate::status::{health_name, status_name};
+use crate::status::{all_names, health_name, status_name};
 
 /// Maps each `ancestor` filter value to the IDs of the images derived from it.
 pub type Built = BTreeMap<String, BTreeSet<String>>;
@@ -64,7 +64,7 @@ pub fn retain_matching(
     let mut times = Vec::new();
     for Filter { key, value } in filters {
         if ["before", "since"].contains(key) {
-            let called = containers.iter().find(|one| one.name == *value);
+            let called = containers.iter().find(|one| all_names(one).contains(&value.as_str()));
             let found = called
                 .or_else(|| containers.iter().find(|one| one.id.starts_with(native_id(value))));
             let found = found.ok_or_else(|| FilterError::NotFound {
@@ -79,8 +79,9 @@ pub fn retain_matching(
     let names = name_patterns(filters)?;
     containers.retain(|one| {
         // Docker's container names start with a slash, and patterns may rely on it.
-        let has_name = names.is_match(one.name.as_bytes())
-            || names.is_match(format!("/{}", one.name).as_bytes());
+        let has_name = all_names(one).iter().any(|name| {
+            names.is_match(name.as_bytes()) || names.is_match(format!("/{name}").as_bytes())
+        });
         passes_filters(filters, |filter| matches(one, filter, built, has_name, &time_of))
     });
     Ok(())

@@ -21,7 +21,7 @@ pub fn container_summary(container: &ContainerSummary, now: &Timestamp) -> Value
         IdForm::Docker.mode(mode).unwrap_or(container.networks.first().unwrap_or(mode).clone());
     object! {
         "Id": docker_id(&container.id),
-        "Names": vec![format!("/{}", container.name)],
+        "Names": vec![format!("/{}", crate::status::docker_name(container))],
         "Image": &container.image,
         "ImageID": &container.image_id,
         "Command": command_line(&container.command),

@@ -7,6 +7,7 @@ import {
   AlertSeverity,
   type ClusterVolume,
   Health,
+  ManualState,
   type Node,
   NodeAvailability,
   NodeCondition,
@@ -80,7 +81,7 @@ function isUnknown(task: Task): boolean {
 }
 
 export function isRunning(task: Task): boolean {
-  return task.status?.state === TaskState.RUNNING && !isLost(task) && !isUnknown(task);
+  return task.status?.state === TaskState.RUNNING && task.status.manualState !== ManualState.STOPPED && !isLost(task) && !isUnknown(task);
 }
 
 export function hasFailed(task: Task): boolean {
@@ -101,6 +102,8 @@ export function taskStatus(task: Task): Status {
   if (isLost(task)) return status("bad", "Lost");
   if (isUnknown(task)) return status("warning", "Unknown");
   if (task.desiredState >= TaskState.SHUTDOWN) return status("neutral", "Stopping");
+  if (task.status?.manualState === ManualState.STOPPED) return status("neutral", "Stopped");
+  if (task.status?.manualState === ManualState.PAUSED) return status("neutral", "Paused");
   if (task.status?.health === Health.UNHEALTHY) return status("bad", "Unhealthy");
   if (isRecovering(task)) {
     return task.failures >= MIN_CRASH_LOOP_FAILURES
@@ -118,6 +121,7 @@ export function taskReason(task: Task): string {
   if (reason) return reason;
   if (task.status?.state !== TaskState.RUNNING) return task.status?.message ?? "";
   if (isLost(task)) return "its node is down";
+  if (task.status.manualState === ManualState.STOPPED) return task.status.message;
   if (task.status.health === Health.UNHEALTHY) return task.status.message;
   if (isRecovering(task)) return `restarted after ${plural(task.failures, "failure")}`;
   return task.volumeWarning || task.status.mountWarning;

@@ -35,7 +35,23 @@ pub(super) fn list(standalone: &StandaloneContainers, all: bool) -> Vec<Containe
     shown.sort_by_key(|one| {
         one.created_at.as_ref().map(|at| std::cmp::Reverse((at.seconds, at.nanos)))
     });
+    add_compose_names(standalone, &mut shown);
     shown
+}
+
+/// Sets the Compose names of task containers, except those that a standalone container has taken.
+pub(super) fn add_compose_names(standalone: &StandaloneContainers, shown: &mut [ContainerSummary]) {
+    if shown.iter().all(|one| one.task_id.is_empty()) {
+        return;
+    }
+    let mut holders = task::names::holders(standalone.node());
+    for container in standalone.all() {
+        holders.remove(&container.name());
+    }
+    let mut names: BTreeMap<_, _> = holders.into_iter().map(|(name, id)| (id, name)).collect();
+    for one in shown {
+        one.compose_name = names.remove(&one.task_id).unwrap_or_default();
+    }
 }
 
 /// Completes the summaries of task containers with the defaults of their images.
@@ -206,11 +222,12 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         return None;
     }
     let spec = task.spec().container().clone();
-    let runs = matches!(status.state(), TaskState::Starting | TaskState::Running);
+    let runs = status.pid != 0;
     let paused = runs && node.runtime.is_paused(&task.id);
     let container_status = match (runs, paused) {
         (true, true) => ContainerStatus::Paused,
         (true, false) => ContainerStatus::Running,
+        (false, _) if status.state() == TaskState::Starting => ContainerStatus::Created,
         (false, _) => ContainerStatus::Exited,
     };
     let state = ContainerStateInfo {
@@ -220,7 +237,7 @@ fn task_summary(node: &Node, task: &Task) -> Option<ContainerSummary> {
         oom_killed: status.oom_killed,
         error: status.error.clone(),
         started_at: status.since.filter(|_| runs),
-        finished_at: status.since.filter(|_| !runs),
+        finished_at: status.since.filter(|_| container_status == ContainerStatus::Exited),
         health: status.health,
         ..ContainerStateInfo::default()
     };

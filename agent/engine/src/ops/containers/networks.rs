@@ -117,7 +117,7 @@ impl ContainerOps {
                 address6: strip_prefix_len(&endpoint.address6),
                 holder: format!("container {}", one.name),
                 id: one.id,
-                name: one.name,
+                name: if one.compose_name.is_empty() { one.name } else { one.compose_name },
             })
         });
         attached.collect()

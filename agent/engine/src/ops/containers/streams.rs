@@ -197,6 +197,14 @@ pub(super) async fn attach(
             api.standalone.require_running(container)?;
             None
         }
+        (Target::Task(_), start)
+            if (start || header.await_start) && target.pid(api.node()) == 0 =>
+        {
+            return Err(OpError::Conflict(
+                "cannot attach to a stopped container of a service; start it without attaching"
+                    .to_owned(),
+            ));
+        }
         (Target::Task(_), _) => None,
     };
     let (reader, writer) = match console {

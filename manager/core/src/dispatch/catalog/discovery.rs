@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use shoal_proto::spec::template::{self, TemplateContext};
 use shoal_proto::v1::assignment_change::Change;
 use shoal_proto::v1::{
-    Endpoint, EndpointState, ProxyCertificate, PublishMode, Semantics, ServiceFrontend, TaskState,
+    Endpoint, EndpointState, ManualState, ProxyCertificate, PublishMode, Semantics,
+    ServiceFrontend, TaskState,
 };
 
 use crate::store::{Object, Service, Store, Task};
@@ -77,7 +78,10 @@ pub(crate) fn endpoint(store: &Store, task: &Task, is_preferred: bool) -> Endpoi
 
 fn state(task: &Task, is_preferred: bool, is_lost: bool) -> EndpointState {
     let is_wanted = task.desired == TaskState::Running && !is_lost;
-    let has_process = task.state() == TaskState::Running || task.status.pid != 0;
+    let has_process = match task.status.manual_state() {
+        ManualState::Stopped | ManualState::Restarting => false,
+        _ => task.state() == TaskState::Running || task.status.pid != 0,
+    };
     match (is_preferred, is_wanted) {
         (true, _) if is_lost => EndpointState::Lost,
         (true, _) => EndpointState::Ready,
@@ -94,9 +98,7 @@ fn container_name(store: &Store, task: &Task) -> Option<String> {
         return Some(spec.name.clone());
     }
     let service = store.service(task.service)?;
-    let name: &str = &service.short_name;
-    let project = service.spec.name.strip_suffix(name)?.strip_suffix('_')?;
-    Some(format!("{project}-{name}-{}", task.slot.0))
+    shoal_proto::lookup::compose_name(&service.spec.name, &service.short_name, task.slot.0)
 }
 
 /// Provides the values with which the task's node expands its hostname.

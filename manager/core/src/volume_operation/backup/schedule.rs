@@ -12,6 +12,7 @@ use shoal_proto::v1::BackupPolicy;
 
 use super::{PolicyError, begin, policy, record_attempt, run};
 use crate::clock_random::{Context, earliest};
+use crate::orchestrator::manual_stop;
 use crate::store::{Changes, Event, Object, Store, Volume};
 use crate::volume_operation::OperationError;
 
@@ -68,7 +69,8 @@ pub(super) fn awaits_start(
                 store.service_tasks(service.id).filter(|task| task.status.is_stopped_by_host());
             let boots = stopped.filter_map(|task| store.node(task.node?)?.status.changed_at);
             let mut starts = boots.chain(service.run.changed_at);
-            service.is_stopped() || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
+            manual_stop::is_stopped(store, service)
+                || starts.any(|at| abs_diff(now, system_time(&at)) < START_PERIOD)
         })
 }
 

@@ -12,6 +12,7 @@ use shoal_proto::{NodeId, VolumeId};
 
 use super::deploys;
 use crate::clock_random::Context;
+use crate::orchestrator::manual_stop;
 use crate::store::{Changes, Stack, Store, Volume};
 use crate::text::{MAX_TEXT_LEN, truncate};
 use crate::volume_operation::backup::{begin, policy, schedule};
@@ -222,8 +223,9 @@ fn related_operations<'a>(
 /// Replaces the dump of a database that is not meant to run with a backup of its files.
 fn feasible(store: &Store, policy: BackupPolicy) -> BackupPolicy {
     let service = policy.dump.as_ref().and_then(|dump| store.service_by_name(&dump.service));
-    match service.filter(|one| one.is_stopped() || crate::revision::replicas(&one.spec) == Some(0))
-    {
+    match service.filter(|one| {
+        manual_stop::is_stopped(store, one) || crate::revision::replicas(&one.spec) == Some(0)
+    }) {
         Some(_) => BackupPolicy { dump: None, pause: true, ..policy },
         None => policy,
     }
