@@ -46,6 +46,7 @@ impl StandaloneContainers {
         for allocated in &record.networks {
             self.wait_for_network(&allocated.network_id, name).await?;
         }
+        self.wait_for_ipv6(&record).await?;
         Ok(self.leased_attachments(&record))
     }
 
