@@ -27,10 +27,8 @@ fn ipv6_addresses_and_bridge_options_apply_within_and_across_nodes() {
     ));
     let ping = must("run --rm --network v6 --ip6 fd00:a::100 busybox ping -6 -c1 -I fd00:a::100 a");
     assert!(ping.contains("from fd00:a::53"), "{ping}");
-    manager.must_fail(
-        &words("create --network v6 --ip6 fd00:a::53 busybox true"),
-        "held by container a",
-    );
+    manager
+        .must_fail(&words("run --network v6 --ip6 fd00:a::53 busybox true"), "held by container a");
     assert_eq!(must("port a 80"), "127.0.0.1:8081\n");
 
     let overlay = "network create -d overlay --attachable";
