@@ -173,7 +173,7 @@ impl Fixture {
                     Progress::Step(step) => captured.steps.push((step.name.clone(), step.state())),
                     Progress::Log(log) => captured.output += &String::from_utf8(log.data).unwrap(),
                     Progress::Warning(warning) => captured.warnings.push(warning.rule),
-                    Progress::CachedFiles(_) | Progress::Ssh(_) => {}
+                    Progress::CachedFiles(_) | Progress::Ssh(_) | Progress::Input(_) => {}
                     Progress::Archive(bytes) => captured.archive.extend(bytes),
                     Progress::Done(_) => {}
                 }
