@@ -45,6 +45,7 @@ pub use run::{
 };
 pub use source::context::Context;
 pub use source::context_sync::RemoteContext;
+pub use source::on_demand::{BuildClient, ClientResponse};
 
 use crate::concurrency::blocking::run_blocking;
 use crate::concurrency::cancel::CancelToken;
@@ -61,6 +62,7 @@ use progress::Reporter;
 use solve::solver::Solver;
 use solve::{builtin_args, solver};
 use source::context::OpenContext;
+use source::on_demand::OnDemand;
 use source::{context, git_workdir};
 
 /// Default Dockerfile names, in lookup order.
@@ -83,6 +85,8 @@ pub struct BuildRequest {
     pub credentials: RegistryCredentials,
     /// The client's SSH agents by ID.
     pub ssh: BTreeMap<String, SshAgent>,
+    /// The source of further inputs, if the client provides them on demand.
+    pub client: Option<Arc<dyn BuildClient>>,
 }
 
 /// Builds images into an [`ImageStore`]. Clones share their state.
@@ -130,11 +134,12 @@ impl Builder {
         request: BuildRequest,
         progress: mpsc::Sender<BuildProgress>,
     ) -> Result<BuildDone, BuildError> {
-        let BuildRequest { spec, contexts, credentials, ssh } = request;
-        let credentials = credentials.for_reader(spec.reader.clone());
+        let BuildRequest { spec, contexts, credentials, ssh, client } = request;
+        let mut credentials = credentials.for_reader(spec.reader.clone());
         let (mut spec, report) = (Arc::new(spec), Reporter::new(progress));
         let names = names(&spec)?;
         let exchange = remote::RemoteCache::read(&spec)?;
+        let on_demand = OnDemand::new(client, &contexts, &spec.secrets, &self.store.inner, &report);
         let commands = Arc::clone(&runner);
         let ssrf_guard =
             SsrfGuard::for_untrusted(Arc::new(move |address| commands.is_isolated(address)));
@@ -148,6 +153,9 @@ impl Builder {
             platforms.map_err(|error| BuildError::Request(error.to_string()))?;
         if platforms.is_empty() {
             platforms.push(Platform::host());
+        }
+        for registry in exchange.registries() {
+            credentials = on_demand.credentials(credentials, &registry).await;
         }
         let imported = Arc::new(exchange.import(&self.store, &credentials, &report).await);
         let (_alive, alive) = watch::channel(());
@@ -173,6 +181,7 @@ impl Builder {
                     return Ok(BuildDone::default());
                 }
             }
+            on_demand.set_plan(&file, &plan);
             let (stage_requests, wanted) = mpsc::unbounded_channel();
             let solver = Arc::new(Solver {
                 store: Arc::clone(&self.store.inner),
@@ -189,6 +198,7 @@ impl Builder {
                 credentials: credentials.for_untrusted_names(),
                 ssrf_guard: ssrf_guard.clone(),
                 ssh: Arc::new(ssh.clone()),
+                on_demand: Arc::clone(&on_demand),
                 report: report.clone(),
                 stop: CancelToken::default(),
                 work_permits: Arc::clone(&permits),

@@ -1,43 +1,41 @@
 //! The image build API.
 
 mod dockerfile_errors;
+mod on_demand;
 mod ssh_forwarding;
+mod uploads;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use shoal_files::writable_dirs::WritableDirs;
 use shoal_image::PruneSteps;
-use shoal_image::build::{self, BuildError, Context, RemoteContext, SshAgent, SshRequest};
+use shoal_image::build::{self, BuildError, Context, SshAgent, SshRequest};
 use shoal_proto::api::time::{system_time, timestamp};
 use shoal_proto::v1::build_context::Source;
 use shoal_proto::v1::build_progress::Progress;
 use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::{
     BuildCacheEntry, BuildContext, BuildProgress, BuildRequest, BuildSpec, ClientFile,
-    ListBuildCacheResponse, ListedFile, PruneBuildCacheRequest, PruneBuildCacheResponse,
+    ListBuildCacheResponse, PruneBuildCacheRequest, PruneBuildCacheResponse,
 };
-use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::on_demand::StreamClient;
 use self::ssh_forwarding::PendingRequests;
+use self::uploads::{PendingUploads, receive};
 use super::{OpError, OpStream};
 use crate::build::CommandRunner;
 use crate::node::Node;
 
 /// Number of progress messages buffered before the build waits for the client.
 const BACKLOG: usize = 64;
-/// Number of archive chunks buffered for unpacking.
-const CHUNK_BACKLOG: usize = 8;
 /// Cache entries used within this period are pruned only with `all`.
 const CACHE_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
@@ -56,28 +54,14 @@ impl BuildOps {
     }
 }
 
-/// Senders for the file lists and archives that the client has yet to upload, by context name.
-#[derive(Default)]
-struct PendingUploads {
-    lists: BTreeMap<String, mpsc::Sender<Vec<ListedFile>>>,
-    archives: BTreeMap<String, mpsc::Sender<io::Result<Bytes>>>,
-}
-
-impl PendingUploads {
-    fn archive(&mut self, context: &str) -> Box<dyn AsyncRead + Send + Unpin> {
-        let (sender, chunks) = mpsc::channel(CHUNK_BACKLOG);
-        self.archives.insert(context.to_owned(), sender);
-        Box::new(StreamReader::new(ReceiverStream::new(chunks)))
-    }
-}
-
 /// Converts a build context from the request. `peer` is the PID of the client.
 fn context(
     name: &str,
     context: BuildContext,
     peer: Option<i32>,
     node: &Node,
-    uploads: &mut PendingUploads,
+    uploads: &PendingUploads,
+    on_demand: bool,
 ) -> Result<Context, OpError> {
     Ok(match context.source {
         Some(Source::Directory(ClientFile { descriptor, device, inode, path })) => {
@@ -90,49 +74,12 @@ fn context(
             Context::Local { path: fd_path, device, inode, name: path, written }
         }
         Some(Source::Sent(_)) => Context::Archive(uploads.archive(name)),
-        Some(Source::Listed(dir)) => {
-            let (sender, files) = mpsc::channel(CHUNK_BACKLOG);
-            uploads.lists.insert(name.to_owned(), sender);
-            Context::Remote(RemoteContext { name: dir, files, archive: uploads.archive(name) })
-        }
+        Some(Source::Listed(dir)) if on_demand => Context::OnDemand(dir),
+        Some(Source::Listed(dir)) => Context::Remote(uploads.directory(name, dir)),
         Some(Source::Url(url)) => Context::Url(url),
         Some(Source::Image(image)) => Context::Image(image),
         None => return Err(OpError::Invalid(format!("build context {name:?} has no source"))),
     })
-}
-
-/// Routes uploaded file lists, archive chunks and SSH agent responses to their readers.
-async fn receive(mut parts: OpStream<BuildRequest>, uploads: PendingUploads, ssh: PendingRequests) {
-    let PendingUploads { mut lists, mut archives } = uploads;
-    loop {
-        let part = match parts.next().await {
-            Some(Ok(BuildRequest { request: Some(Part::Archive(part)) })) => part,
-            Some(Ok(BuildRequest { request: Some(Part::List(part)) })) => {
-                if part.files.is_empty() {
-                    lists.remove(&part.context);
-                } else if let Some(reader) = lists.get(&part.context) {
-                    let _ = reader.send(part.files).await;
-                }
-                continue;
-            }
-            Some(Ok(BuildRequest { request: Some(Part::Ssh(response)) })) => {
-                ssh.complete(response);
-                continue;
-            }
-            // Unfinished archives are reported as truncated below.
-            _ => break,
-        };
-        if part.data.is_empty() {
-            archives.remove(&part.context);
-        } else if let Some(reader) = archives.get(&part.context) {
-            // A reader that stopped has already reported its error.
-            let _ = reader.send(Ok(part.data)).await;
-        }
-    }
-    drop(lists);
-    for reader in archives.into_values() {
-        let _ = reader.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
-    }
 }
 
 fn request(
@@ -141,11 +88,11 @@ fn request(
     peer: Option<i32>,
     ssh_requests: &mpsc::Sender<SshRequest>,
 ) -> Result<(build::BuildRequest, PendingUploads), OpError> {
-    let mut uploads = PendingUploads::default();
+    let uploads = PendingUploads::default();
     let mut contexts = BTreeMap::new();
     let main = spec.context.take().map(|context| (String::new(), context));
     for (name, source) in main.into_iter().chain(std::mem::take(&mut spec.additional_contexts)) {
-        let source = context(&name, source, peer, node, &mut uploads)?;
+        let source = context(&name, source, peer, node, &uploads, spec.on_demand)?;
         contexts.insert(name, source);
     }
     let mut ssh = BTreeMap::new();
@@ -153,7 +100,7 @@ fn request(
         ssh.insert(agent.id.clone(), SshAgent { id: agent.id, requests: ssh_requests.clone() });
     }
     let credentials = node.registry_auth(std::mem::take(&mut spec.registry_auths).into_values());
-    Ok((build::BuildRequest { spec, contexts, credentials, ssh }, uploads))
+    Ok((build::BuildRequest { spec, contexts, credentials, ssh, client: None }, uploads))
 }
 
 /// Each method implements the `Builds` RPC of the same name, which documents its behavior.
@@ -172,12 +119,16 @@ impl BuildOps {
         };
         let (name, dockerfile) = (spec.dockerfile_name.clone(), spec.dockerfile.clone());
         let (ssh_sender, mut ssh_requests) = mpsc::channel(1);
-        let (request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
+        let (mut request, uploads) = self::request(&self.node, spec, process, &ssh_sender)?;
         let (builder, stop) = (self.node.builder.clone(), self.stop.clone());
         let runner = Arc::new(self.commands.clone());
         let (sender, stream) = mpsc::channel(BACKLOG);
         shoal_spawn::task(async move {
             let (progress, mut updates) = mpsc::channel(BACKLOG);
+            if request.spec.on_demand {
+                let client = StreamClient::new(progress.clone(), uploads.clone(), ssh_sender);
+                request.client = Some(Arc::new(client));
+            }
             let ssh = PendingRequests::default();
             let forward = async {
                 loop {

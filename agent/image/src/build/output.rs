@@ -203,7 +203,10 @@ pub(super) fn files(
     output: impl Write,
 ) -> io::Result<()> {
     let mut packer = Packer::new(BufWriter::with_capacity(256 << 10, output));
-    for (platform, tree) in trees {
+    // BuildKit's clients require the entries in lexical order.
+    let mut sorted: Vec<_> = trees.iter().collect();
+    sorted.sort_by_key(|(platform, _)| platform.to_string().replace('/', "_"));
+    for (platform, tree) in sorted {
         let mut top = PathBuf::new();
         if trees.len() > 1 {
             top.push(platform.to_string().replace('/', "_"));

@@ -21,6 +21,8 @@ use crate::progress::{LayerState, PullEvent};
 /// Maximum bytes of a failed command's output to include in the error. gRPC sends errors in a
 /// header.
 const MAX_TAIL_BYTES: usize = 1500;
+/// Number of transferred bytes between two progress updates.
+const TRANSFER_REPORT_BYTES: u64 = 8 << 20;
 
 /// A progress reporter. Clones report to the same client.
 #[derive(Clone)]
@@ -124,6 +126,22 @@ impl StepReporter {
         self.step.ended_at = now;
         self.report.running().remove(&self.step.number);
         self.report.send(Progress::Step(self.step.clone())).await;
+    }
+
+    /// Sets the number of transferred bytes that the step's final state reports.
+    pub(super) fn set_current_bytes(&mut self, bytes: u64) {
+        self.step.current_bytes = bytes;
+    }
+
+    /// Returns a callback that reports the number of bytes transferred so far.
+    pub(super) fn transfer_progress(&self) -> impl FnMut(u64) + Send + Unpin + use<> {
+        let (sender, mut step) = (self.report.sender.clone(), self.step.clone());
+        move |bytes| {
+            if bytes >= step.current_bytes + TRANSFER_REPORT_BYTES {
+                step.current_bytes = bytes;
+                let _ = sender.try_send(to_message(Progress::Step(step.clone())));
+            }
+        }
     }
 
     /// Returns a callback that reports pull progress. Updates are dropped if the client is slow.

@@ -8,3 +8,4 @@ pub(super) mod fetch;
 pub(super) mod git;
 pub(super) mod git_proxy;
 pub(super) mod git_workdir;
+pub(super) mod on_demand;

@@ -162,7 +162,7 @@ impl Fixture {
             spec,
             contexts: BTreeMap::from([(String::new(), held)]),
             credentials: RegistryCredentials::default(),
-            ssh: BTreeMap::new(),
+            ssh: BTreeMap::new(), client: None,
         };
         let (sender, mut receiver) = mpsc::channel::<BuildProgress>(4);
         let runner: Arc<dyn Runner> = self.runner.clone();

@@ -44,6 +44,11 @@ impl RegistryCredentials {
         self.by_registry.get(registry)
     }
 
+    /// Replaces the credentials for `registry`.
+    pub(crate) fn insert(&mut self, registry: &str, credentials: Credentials) {
+        self.by_registry.insert(registry.to_owned(), credentials);
+    }
+
     /// Adapts the credentials to pulling a service's image of the given origin.
     #[must_use]
     pub fn for_origin(self, origin: ImageOrigin) -> Self {

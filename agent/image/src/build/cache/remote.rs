@@ -125,6 +125,12 @@ impl RemoteCache {
         Ok(cache)
     }
 
+    /// Returns the registries that the cache is imported from or exported to.
+    pub(in crate::build) fn registries(&self) -> std::collections::BTreeSet<String> {
+        let names = self.from.iter().chain(self.to.iter().map(|target| &target.name));
+        names.map(|name| name.registry().to_owned()).collect()
+    }
+
     /// Pulls and loads the `--cache-from` images. Failures are reported as warnings.
     pub(in crate::build) async fn import(
         &self,

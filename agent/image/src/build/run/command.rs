@@ -320,7 +320,7 @@ impl StageBuilder<'_> {
                         "secret {id:?} is mounted more than {MAX_SECRET_MOUNTS} times"
                     )));
                 }
-                let own = self.solver.spec.secrets.iter().find(|secret| secret.id == id);
+                let own = self.solver.on_demand.secret(&id).await?;
                 // A build without the secret must not reuse a result that was built with it.
                 inputs.key_parts.push(own.is_some().into());
                 let Some(secret) = own else {
@@ -348,8 +348,12 @@ impl StageBuilder<'_> {
                 }
             }
             Mount::Ssh { id, required, target, owner } => {
-                inputs.key_parts.push(self.solver.ssh.contains_key(&id).into());
-                let Some(socket) = self.solver.ssh.get(&id) else {
+                let socket = match self.solver.ssh.get(&id) {
+                    Some(socket) => Some(socket.clone()),
+                    None => self.solver.on_demand.ssh_agent(&id).await?,
+                };
+                inputs.key_parts.push(socket.is_some().into());
+                let Some(socket) = socket else {
                     return match required {
                         true => Err(at(location)(format!(
                             "an SSH agent is required; pass it with --ssh {id}"
@@ -360,7 +364,7 @@ impl StageBuilder<'_> {
                 let target = target.unwrap_or_else(|| format!("{SSH_AGENT}.{}", inputs.all.len()));
                 inputs.env.push(format!("SSH_AUTH_SOCK={target}"));
                 let Owner { uid, gid, mode } = owner;
-                let source = MountSource::Socket { to: socket.clone(), mode, owner: (uid, gid) };
+                let source = MountSource::Socket { to: socket, mode, owner: (uid, gid) };
                 inputs.all.push(Input::Other(CommandMount { target, source }));
             }
         }
@@ -376,9 +380,10 @@ impl StageBuilder<'_> {
         source: String,
         location: &SourceLocation,
     ) -> Result<(StageRootfs, String), BuildError> {
+        let paths = std::slice::from_ref(&source);
         let resolved = match from {
-            None => self.solver.context("", location).await?,
-            Some(from) => self.solver.resolve_from(self.number, from, location).await?,
+            None => self.solver.context("", paths, location).await?,
+            Some(from) => self.solver.resolve_from(self.number, from, paths, location).await?,
         };
         let context = match resolved {
             FileSource::Files(files) => return Ok((files, source.trim_matches('/').to_owned())),

@@ -24,6 +24,7 @@ use crate::build::error::{BuildError, at};
 use crate::build::progress::Reporter;
 use crate::build::run::Runner;
 use crate::build::source::context::OpenContext;
+use crate::build::source::on_demand::OnDemand;
 use crate::concurrency::cancel::CancelToken;
 use crate::error::ImageError;
 use crate::oci::digest::Digest;
@@ -54,6 +55,7 @@ pub(in crate::build) struct Solver {
     pub(in crate::build) ssrf_guard: SsrfGuard,
     /// The client's SSH agents by ID.
     pub(in crate::build) ssh: Arc<BTreeMap<String, crate::build::SshAgent>>,
+    pub(in crate::build) on_demand: Arc<OnDemand>,
     pub(in crate::build) report: Reporter,
     pub(in crate::build) stop: CancelToken,
     /// Limits the number of steps that execute concurrently.
@@ -149,6 +151,11 @@ impl Solver {
                 Ok(())
             });
         }
+        let on_demand = Arc::clone(&self.on_demand);
+        work.spawn(async move {
+            on_demand.prefetch().await;
+            Ok(())
+        });
         let mut started: BTreeSet<usize> = self.plan.order.iter().copied().collect();
         loop {
             let done = tokio::select! {
@@ -282,18 +289,20 @@ impl Solver {
                 let is_other = own.is_some() || Platform::host().rank(platform).is_none();
                 let is_local_build =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();
+                let credentials = self.credentials.clone();
+                let credentials = self.on_demand.credentials(credentials, reference.registry()).await;
                 let pull = async {
                     let reference = match (is_other || is_local_build)
                         && reference.digest().is_none()
                     {
                         true if is_pulled => reference
-                            .with_digest(images.pin(&reference, &self.credentials).await?.digest),
+                            .with_digest(images.pin(&reference, &credentials).await?.digest),
                         true => reference.with_digest(
-                            images.resolve_remote(&reference, &self.credentials).await?,
+                            images.resolve_remote(&reference, &credentials).await?,
                         ),
                         false => reference.clone(),
                     };
-                    images.pull(&reference, platform, &self.credentials, progress).await
+                    images.pull(&reference, platform, &credentials, progress).await
                 };
                 let pulled = pull.await;
                 let described = |source| match own {
@@ -317,11 +326,12 @@ impl Solver {
         store.blocking(name, move |store| load_base(store, &id, &layers)).await
     }
 
-    /// Resolves a `--from` or mount `from=` value to its files.
+    /// Resolves a `--from` or mount `from=` value to its files, of which the step reads `paths`.
     pub(in crate::build) async fn resolve_from(
         &self,
         stage: usize,
         from: &str,
+        paths: &[String],
         location: &SourceLocation,
     ) -> Result<FileSource, BuildError> {
         match self.plan.origin(stage, from, location)? {
@@ -329,7 +339,7 @@ impl Solver {
                 Ok(FileSource::Files(self.wait_for_stage(number).await?.files.clone()))
             }
             Origin::Scratch => Ok(FileSource::Files(StageRootfs::default())),
-            Origin::Context(name) => self.context(&name, location).await,
+            Origin::Context(name) => self.context(&name, paths, location).await,
             Origin::Image(name) => {
                 let image = self.image(&name, &self.platform, |_| {}).await;
                 let image = image.map_err(|error| {
@@ -343,10 +353,11 @@ impl Solver {
         }
     }
 
-    /// Returns the build context called `name`.
+    /// Returns the build context called `name`. Files other than `paths` may be missing.
     pub(in crate::build) async fn context(
         &self,
         name: &str,
+        paths: &[String],
         location: &SourceLocation,
     ) -> Result<FileSource, BuildError> {
         if let Some(image) = self.images.get(name) {
@@ -356,10 +367,14 @@ impl Solver {
         let context = self.contexts.get(name).cloned();
         let context =
             context.ok_or_else(|| at(location)(format!("unknown build context {name:?}")))?;
-        match context.ignore_errors {
-            Some(errors) => Err(errors.into()),
-            None => Ok(FileSource::Context(context)),
+        if let Some(errors) = context.ignore_errors {
+            return Err(errors.into());
         }
+        // Every pending step contains this future, so keep it small.
+        let synced = Box::pin(self.on_demand.context(name, paths, location.line())).await;
+        let Some(mut synced) = synced.transpose()? else { return Ok(FileSource::Context(context)) };
+        synced.ignore = context.ignore;
+        Ok(FileSource::Context(synced))
     }
 }
 

@@ -267,14 +267,17 @@ impl<'a> StageBuilder<'a> {
         step: &mut StepReporter,
     ) -> Result<StepOutcome, BuildError> {
         let location = &instruction.location;
+        let mut paths = Vec::new();
+        for text in &copy.files.sources {
+            paths.push(text.expand(self.state.scope())?);
+        }
         let resolved = match &copy.from {
-            None => self.solver.context("", location).await?,
-            Some(from) => self.solver.resolve_from(self.number, from, location).await?,
+            None => self.solver.context("", &paths, location).await?,
+            Some(from) => self.solver.resolve_from(self.number, from, &paths, location).await?,
         };
         let (from, ignore, storage, content) = self.origin(resolved, location).await?;
         let mut sources = Vec::new();
-        for text in &copy.files.sources {
-            let path = text.expand(self.state.scope())?;
+        for path in paths {
             let (from, ignore, storage) = (from.clone(), Arc::clone(&ignore), storage.clone());
             sources.push(CopySource { from, ignore, path, unpacks: false, _storage: storage });
         }
@@ -339,7 +342,7 @@ impl<'a> StageBuilder<'a> {
                 let message = "--checksum is only supported for URL and Git sources";
                 return Err(at(text.location())(message));
             }
-            let resolved = self.solver.context("", location).await?;
+            let resolved = self.solver.context("", std::slice::from_ref(&path), location).await?;
             let (from, ignore, storage, _) = self.origin(resolved, location).await?;
             let unpacks = add.unpack.unwrap_or(true);
             sources.push(CopySource { from, ignore, path, unpacks, _storage: storage });
@@ -606,7 +609,7 @@ async fn begin_with_context(
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
     }
-    let FileSource::Context(context) = solver.context(name, location).await? else {
+    let FileSource::Context(context) = solver.context(name, &[String::new()], location).await? else {
         return Err(BuildError::Stopped);
     };
     let (store, stop) = (Arc::clone(&solver.store), solver.stop.clone());

@@ -50,6 +50,8 @@ pub enum Context {
     },
     /// A directory on another host.
     Remote(RemoteContext),
+    /// A directory that the client syncs on request, into the mirror with this name.
+    OnDemand(String),
     /// An archive, plain or compressed with gzip, bzip2, xz or zstd.
     Archive(Box<dyn AsyncRead + Send + Unpin>),
     /// The URL of an archive or a Git repository, such as `https://….git#BRANCH:DIR`.
@@ -136,8 +138,11 @@ pub(in crate::build) async fn open(
         Context::Local { path, device, inode, name, written } => {
             open_local(&path, (device, inode), &name, &written)
         }
+        // The placeholder only holds the ignore rules.
+        Context::OnDemand(_) => Ok(OpenContext::empty()),
         Context::Remote(dir) => {
-            let copied = context_sync::open(store, name, dir, &spec.secrets, report).await;
+            let secrets = Arc::new(parking_lot::Mutex::new(spec.secrets.clone()));
+            let copied = context_sync::open(store, name, dir, secrets, report).await;
             copied.map_err(|error| {
                 BuildError::Context(format!("cannot sync the build context: {error}"))
             })

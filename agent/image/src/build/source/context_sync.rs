@@ -14,6 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::{FileType, fremovexattr};
 use sha2::{Digest as _, Sha256};
 use shoal_files::{Entry, SafeDir, Walk, XattrReader, kind, remove_tree};
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 
 use super::context::{OpenContext, extract_to, receive};
 use crate::build::progress::Reporter;
+use crate::concurrency::blocking::run_blocking;
 use crate::store::{CacheGuard, Inner, boot_id};
 
 const FILES: &str = "files";
@@ -35,6 +37,9 @@ const MAX_SECRET_FILES: usize = 100;
 
 /// A truncated SHA-256, which gives paths and versions a fixed size.
 type ShortHash = [u8; 16];
+
+/// The secrets that a build has received so far.
+pub(in crate::build) type KnownSecrets = Arc<Mutex<Vec<BuildSecret>>>;
 
 /// A context directory streamed from a remote client.
 pub struct RemoteContext {
@@ -50,15 +55,21 @@ pub struct RemoteContext {
 struct Mirror {
     cache: CacheGuard,
     store: Arc<Inner>,
-    /// The mirrored files that contain a build secret.
-    secrets: Vec<PathBuf>,
+    secrets: KnownSecrets,
 }
 
 impl Drop for Mirror {
     fn drop(&mut self) {
         let root = self.cache.path.join(FILES);
-        let secrets_removed = self.secrets.len() < MAX_SECRET_FILES
-            && self.secrets.iter().all(|path| fs::remove_file(root.join(path)).is_ok());
+        let secrets = self.secrets.lock().clone();
+        let remove_secrets = || {
+            let found = SafeDir::from_path(&root).and_then(|top| find_secret_files(&top, &secrets));
+            found.is_ok_and(|paths| {
+                paths.len() < MAX_SECRET_FILES
+                    && paths.iter().all(|path| fs::remove_file(root.join(path)).is_ok())
+            })
+        };
+        let secrets_removed = secrets.is_empty() || run_blocking(remove_secrets);
         // A partial mirror is useless and may be the reason the disk is full.
         if !secrets_removed || !self.cache.path.join(VERSIONS).exists() {
             let _ = self.store.content.deleter().discard(&root);
@@ -147,8 +158,7 @@ fn proc_path(entry: &Entry) -> PathBuf {
 /// Finds up to [`MAX_SECRET_FILES`] files under `top` whose contents equal a secret.
 fn find_secret_files(top: &SafeDir, secrets: &[BuildSecret]) -> io::Result<Vec<PathBuf>> {
     let (mut walk, mut found) = (Walk::new(top), Vec::new());
-    while !secrets.is_empty()
-        && found.len() < MAX_SECRET_FILES
+    while found.len() < MAX_SECRET_FILES
         && let Some(entry) = walk.next()?
     {
         let size = usize::try_from(entry.stat.st_size).unwrap_or(0);
@@ -183,7 +193,7 @@ pub(in crate::build) async fn open(
     store: &Arc<Inner>,
     context: &str,
     mut remote: RemoteContext,
-    secrets: &[BuildSecret],
+    secrets: KnownSecrets,
     report: &Reporter,
 ) -> io::Result<OpenContext> {
     let mut list = List::default();
@@ -191,18 +201,16 @@ pub(in crate::build) async fn open(
         files.iter().for_each(|file| list.add(file));
     }
     let cache = store.acquire_context(&remote.name).await.map_err(io::Error::other)?;
-    let mirror = Mirror { cache, store: Arc::clone(store), secrets: Vec::new() };
+    let mirror = Mirror { cache, store: Arc::clone(store), secrets };
     // Move the mirror into the blocking tasks, because they may outlive a cancelled build.
     let compare =
         store.spawn(move |_| list.compare(&mirror.cache.path).map(|kept| (list, mirror, kept)));
-    let (list, mut mirror, bits) = compare.await.map_err(io::Error::other)??;
+    let (list, mirror, bits) = compare.await.map_err(io::Error::other)??;
     report.report_cached_files(CachedFiles { context: context.to_owned(), bits }).await;
-    let secrets = secrets.to_vec();
     receive(store, remote.archive, move |store, archive, stop| {
         let root = mirror.cache.path.join(FILES);
         extract_to(store, archive, &root, stop)?;
         let top = SafeDir::from_path(&root)?;
-        mirror.secrets = find_secret_files(&top, &secrets)?;
         list.save_versions(&mirror.cache.path)?;
         Ok(OpenContext::new(top, Some(Arc::new(mirror))))
     })
