@@ -92,7 +92,10 @@ pub fn build(
                     }
                     Progress::Log(log) => built.output += &String::from_utf8_lossy(&log.data),
                     Progress::Warning(warning) => built.warnings.push(warning.rule),
-                    Progress::Archive(_) | Progress::CachedFiles(_) | Progress::Ssh(_) | Progress::Input(_) => {}
+                    Progress::Archive(_)
+                    | Progress::CachedFiles(_)
+                    | Progress::Ssh(_)
+                    | Progress::Input(_) => {}
                     Progress::Done(done) => built.done = Some(done),
                 },
                 Ok(None) => break,

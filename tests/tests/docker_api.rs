@@ -1,5 +1,6 @@
 //! The Docker Engine API, tested with real Docker clients.
 
+pub(crate) mod build_inputs;
 pub(crate) mod builds;
 pub(crate) mod containers;
 pub(crate) mod images;

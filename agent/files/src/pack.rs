@@ -11,6 +11,7 @@ use rustix::fs::{FileType, Stat, major, minor};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
+use crate::archive::{self, Kind};
 use crate::device;
 use crate::platform::{fd_path, mode_bits};
 use crate::safe_dir::{SafeDir, kind};
@@ -207,6 +208,38 @@ impl<W: Write> Packer<W> {
             set(&mut header, 0);
         }
         self.write(header, name, b"", &[], io::empty())
+    }
+
+    /// Adds the header of a file that is not on disk, without xattrs. The caller appends
+    /// `entry.size` bytes to [`Self::output_mut`] and pads them to a multiple of 512.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the archive cannot be written.
+    pub fn add_header(&mut self, entry: &archive::Entry) -> io::Result<()> {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(match entry.kind {
+            Kind::File => EntryType::Regular,
+            Kind::Directory => EntryType::Directory,
+            Kind::Symlink => EntryType::Symlink,
+            Kind::HardLink => EntryType::Link,
+            Kind::CharDevice => EntryType::Char,
+            Kind::BlockDevice => EntryType::Block,
+            Kind::Fifo => EntryType::Fifo,
+        });
+        header.set_mode(entry.mode);
+        header.set_uid(entry.uid.into());
+        header.set_gid(entry.gid.into());
+        header.set_mtime(u64::try_from(entry.mtime.0).unwrap_or(0));
+        header.set_size(entry.size);
+        header.set_device_major(entry.device.0)?;
+        header.set_device_minor(entry.device.1)?;
+        self.write(header, entry.name(), &entry.link, &[], io::empty())
+    }
+
+    /// Returns the underlying writer.
+    pub fn output_mut(&mut self) -> &mut W {
+        &mut self.output
     }
 
     /// Writes the end-of-archive marker and returns the writer.

@@ -36,7 +36,7 @@ pub(crate) fn measure(report: &mut Report, docker: Option<&Docker>) {
 }
 
 /// Returns interleaved samples in milliseconds for Shoal and dockerd, after one warm-up run.
-fn compare(
+pub(crate) fn compare(
     clients: &[DockerCli],
     runs: usize,
     sample: impl Fn(&DockerCli) -> f64,

@@ -1,5 +1,5 @@
 //! Single-host benchmarks, compared with Docker if it is installed: `containers`, `images` (see
-//! that module for subsets), `syslog`, `metrics`, `docker-api` and `builds`.
+//! that module for subsets), `syslog`, `metrics`, `docker-api`, `docker-build` and `builds`.
 //!
 //! Runs are interleaved, and medians and ratios are reported. A missed target does not fail the
 //! run. Run with `make bench`.
@@ -9,6 +9,7 @@
 mod build;
 mod docker;
 mod docker_api;
+mod docker_build;
 mod image;
 mod images;
 mod metrics;
@@ -50,6 +51,9 @@ fn main() {
     images::measure(&mut report, &shoal, docker.as_ref());
     if is_selected("builds") {
         build::measure(&mut report, &shoal, docker.as_ref());
+    }
+    if is_selected("docker-build") {
+        docker_build::measure(&mut report, &shoal, docker.as_ref());
     }
     if is_selected("metrics") {
         metrics::measure(&mut report);

@@ -1,6 +1,6 @@
 //! The system under test: a release build of the agent on an isolated host.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use shoal_tests::{Agent, Host, bench_stats};
 
@@ -17,6 +17,10 @@ impl Shoal {
         agent.import_hello();
         let file = agent.file("bench.yml", FILE);
         Self { agent, file }
+    }
+
+    pub(crate) fn docker_socket(&self) -> PathBuf {
+        self.agent.docker_socket()
     }
 
     pub(crate) fn host(&self) -> &Host {

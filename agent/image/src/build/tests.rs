@@ -162,7 +162,8 @@ impl Fixture {
             spec,
             contexts: BTreeMap::from([(String::new(), held)]),
             credentials: RegistryCredentials::default(),
-            ssh: BTreeMap::new(), client: None,
+            ssh: BTreeMap::new(),
+            client: None,
         };
         let (sender, mut receiver) = mpsc::channel::<BuildProgress>(4);
         let runner: Arc<dyn Runner> = self.runner.clone();

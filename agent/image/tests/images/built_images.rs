@@ -77,7 +77,13 @@ pub(crate) async fn build_with_contexts(
     contexts: BTreeMap<String, Context>,
 ) -> (Result<BuildDone, BuildError>, usize) {
     let ssh = BTreeMap::new();
-    let request = BuildRequest { spec, contexts, credentials: RegistryCredentials::default(), ssh, client: None };
+    let request = BuildRequest {
+        spec,
+        contexts,
+        credentials: RegistryCredentials::default(),
+        ssh,
+        client: None,
+    };
     let (sender, mut events) = mpsc::channel::<v1::BuildProgress>(1);
     let listen = async {
         let mut cached_steps = 0;

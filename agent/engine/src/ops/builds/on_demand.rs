@@ -8,7 +8,9 @@ use shoal_image::build::{
 };
 use shoal_proto::v1::build_input_request::Input;
 use shoal_proto::v1::build_progress::Progress;
-use shoal_proto::v1::{BuildInput, BuildInputRequest, BuildProgress, BuildSecret, ContextSelection};
+use shoal_proto::v1::{
+    BuildInput, BuildInputRequest, BuildProgress, BuildSecret, ContextSelection,
+};
 use tokio::sync::mpsc;
 
 use super::uploads::PendingUploads;

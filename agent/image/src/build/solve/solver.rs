@@ -290,16 +290,16 @@ impl Solver {
                 let is_local_build =
                     !is_pulled && store.catalog.current().by_reference(&reference).is_some();
                 let credentials = self.credentials.clone();
-                let credentials = self.on_demand.credentials(credentials, reference.registry()).await;
+                let credentials =
+                    self.on_demand.credentials(credentials, reference.registry()).await;
                 let pull = async {
                     let reference = match (is_other || is_local_build)
                         && reference.digest().is_none()
                     {
                         true if is_pulled => reference
                             .with_digest(images.pin(&reference, &credentials).await?.digest),
-                        true => reference.with_digest(
-                            images.resolve_remote(&reference, &credentials).await?,
-                        ),
+                        true => reference
+                            .with_digest(images.resolve_remote(&reference, &credentials).await?),
                         false => reference.clone(),
                     };
                     images.pull(&reference, platform, &credentials, progress).await

@@ -609,7 +609,8 @@ async fn begin_with_context(
         let state = StageState::new(globals, base.config);
         return Ok((state, base.files, base.document, base.history));
     }
-    let FileSource::Context(context) = solver.context(name, &[String::new()], location).await? else {
+    let FileSource::Context(context) = solver.context(name, &[String::new()], location).await?
+    else {
         return Err(BuildError::Stopped);
     };
     let (store, stop) = (Arc::clone(&solver.store), solver.stop.clone());

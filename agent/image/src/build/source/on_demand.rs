@@ -86,7 +86,10 @@ impl OnDemand {
         })
     }
 
-    pub(in crate::build) async fn secret(&self, id: &str) -> Result<Option<BuildSecret>, BuildError> {
+    pub(in crate::build) async fn secret(
+        &self,
+        id: &str,
+    ) -> Result<Option<BuildSecret>, BuildError> {
         let known = self.secrets.lock().iter().find(|secret| secret.id == id).cloned();
         let (None, Some(client)) = (&known, &self.client) else { return Ok(known) };
         let secret = client.secret(id.to_owned()).await?;
@@ -94,7 +97,10 @@ impl OnDemand {
         Ok(secret)
     }
 
-    pub(in crate::build) async fn ssh_agent(&self, id: &str) -> Result<Option<SshAgent>, BuildError> {
+    pub(in crate::build) async fn ssh_agent(
+        &self,
+        id: &str,
+    ) -> Result<Option<SshAgent>, BuildError> {
         let Some(client) = &self.client else { return Ok(None) };
         client.ssh_agent(id.to_owned()).await
     }
@@ -173,13 +179,15 @@ impl OnDemand {
             progress(counter.fetch_add(data.len() as u64, Ordering::Relaxed));
         }));
         let secrets = Arc::clone(&self.secrets);
-        let synced = context_sync::open(&self.store, &transfer, remote, secrets, &self.report).await;
+        let synced =
+            context_sync::open(&self.store, &transfer, remote, secrets, &self.report).await;
         step.set_current_bytes(total.load(Ordering::Relaxed));
         match &synced {
             Ok(_) => step.finish(false).await,
             Err(error) => step.fail(&error.to_string()).await,
         }
-        synced.map_err(|error| BuildError::Context(format!("cannot sync the build context: {error}")))
+        synced
+            .map_err(|error| BuildError::Context(format!("cannot sync the build context: {error}")))
     }
 }
 

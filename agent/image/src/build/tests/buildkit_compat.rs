@@ -146,7 +146,8 @@ async fn named_context_can_be_scratch() {
         spec: spec(dockerfile),
         contexts: ["busybox", "none"].map(scratch).into(),
         credentials: RegistryCredentials::default(),
-        ssh: BTreeMap::new(), client: None,
+        ssh: BTreeMap::new(),
+        client: None,
     };
     let (sender, _receiver) = mpsc::channel(64);
     fixture.builder.build(fixture.runner.clone(), request, sender).await.unwrap();

@@ -49,7 +49,11 @@ pub(super) fn buildkit_event(build: &str, event: &Progress, now: &Timestamp) -> 
                 "range": [{"start": position, "end": position}],
             }]})
         }
-        Progress::Archive(_) | Progress::CachedFiles(_) | Progress::Ssh(_) | Progress::Input(_) | Progress::Done(_) => {
+        Progress::Archive(_)
+        | Progress::CachedFiles(_)
+        | Progress::Ssh(_)
+        | Progress::Input(_)
+        | Progress::Done(_) => {
             return None;
         }
     })

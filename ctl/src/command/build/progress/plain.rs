@@ -22,7 +22,8 @@ pub(super) fn lines(
         Progress::Warning(_)
         | Progress::Archive(_)
         | Progress::CachedFiles(_)
-        | Progress::Ssh(_) | Progress::Input(_)
+        | Progress::Ssh(_)
+        | Progress::Input(_)
         | Progress::Done(_) => {
             return Vec::new();
         }
