@@ -10263,7 +10263,7 @@ crate::grpc::wire_message!(VerifyImagesRequest);
 crate::grpc::wire_message!(VerifyImagesResponse);
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BuildRequest {
-    #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "build_request::Request", tags = "1, 2, 3, 4, 78")]
     pub request: ::core::option::Option<build_request::Request>,
 }
 /// Nested message and enum types in `BuildRequest`.
@@ -10281,6 +10281,8 @@ pub mod build_request {
         /// Response from one of the client's SSH agents. Allowed after the last context.
         #[prost(message, tag = "4")]
         Ssh(super::SshAgentData),
+        #[prost(message, tag = "78")]
+        Input(super::BuildInput),
     }
 }
 impl ::prost::Name for BuildRequest {
@@ -10291,6 +10293,88 @@ impl ::prost::Name for BuildRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.BuildRequest".into()
+    }
+}
+/// Asks the client of an `on_demand` build for an input.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildInputRequest {
+    /// Identifies the request. The client repeats it in its `BuildInput`, or, for a context, in place
+    /// of the context name in `ContextList` and `ContextArchive`.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(oneof = "build_input_request::Input", tags = "2, 3, 4, 5")]
+    pub input: ::core::option::Option<build_input_request::Input>,
+}
+/// Nested message and enum types in `BuildInputRequest`.
+pub mod build_input_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Input {
+        #[prost(string, tag = "2")]
+        SecretId(::prost::alloc::string::String),
+        /// Asks whether the client forwards the SSH agent with this ID.
+        #[prost(string, tag = "3")]
+        SshId(::prost::alloc::string::String),
+        /// Asks for the credentials of this registry, such as "docker.io".
+        #[prost(string, tag = "4")]
+        Registry(::prost::alloc::string::String),
+        /// Asks the client to sync a `listed` context.
+        #[prost(message, tag = "5")]
+        Context(super::ContextSelection),
+    }
+}
+impl ::prost::Name for BuildInputRequest {
+    const NAME: &'static str = "BuildInputRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BuildInputRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BuildInputRequest".into()
+    }
+}
+/// The part of a context that a build reads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ContextSelection {
+    /// Context name. Empty for the main context.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Paths or wildcard patterns, relative to the context. The client also sends their parent
+    /// directories, contents and symlink targets. Empty selects all files. The client omits the
+    /// files that .dockerignore excludes.
+    #[prost(string, repeated, tag = "2")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ContextSelection {
+    const NAME: &'static str = "ContextSelection";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.ContextSelection".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.ContextSelection".into()
+    }
+}
+/// Response to a `BuildInputRequest` for a secret, an SSH agent or credentials. If the client lacks
+/// the input, it sets only `id`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildInput {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub has_ssh_agent: bool,
+    #[prost(message, optional, tag = "3")]
+    pub secret: ::core::option::Option<BuildSecret>,
+    #[prost(message, optional, tag = "4")]
+    pub registry_auth: ::core::option::Option<RegistryAuth>,
+}
+impl ::prost::Name for BuildInput {
+    const NAME: &'static str = "BuildInput";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.BuildInput".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.BuildInput".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10556,6 +10640,11 @@ pub struct BuildSpec {
     /// Lint the Dockerfile without building.
     #[prost(bool, tag = "26")]
     pub check: bool,
+    /// The client responds to `BuildInputRequest`. The builder then asks for registry credentials and
+    /// for the secrets and SSH agents that this spec lacks, and `listed` contexts are only synced on
+    /// request. If the main context is `listed`, `dockerfile` must be set.
+    #[prost(bool, tag = "78")]
+    pub on_demand: bool,
     /// Builds share cached steps, cache mounts and synced contexts only within one scope. The server
     /// sets this field and the following fields for a deployer.
     #[prost(string, tag = "27")]
@@ -10650,7 +10739,7 @@ impl ::prost::Name for BuildOutput {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BuildProgress {
-    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "build_progress::Progress", tags = "1, 2, 3, 4, 5, 6, 7, 78")]
     pub progress: ::core::option::Option<build_progress::Progress>,
 }
 /// Nested message and enum types in `BuildProgress`.
@@ -10673,6 +10762,8 @@ pub mod build_progress {
         /// Request from a build step to one of the client's SSH agents.
         #[prost(message, tag = "7")]
         Ssh(super::SshAgentData),
+        #[prost(message, tag = "78")]
+        Input(super::BuildInputRequest),
     }
 }
 impl ::prost::Name for BuildProgress {
