@@ -81,7 +81,12 @@ function isUnknown(task: Task): boolean {
 }
 
 export function isRunning(task: Task): boolean {
-  return task.status?.state === TaskState.RUNNING && task.status.manualState !== ManualState.STOPPED && !isLost(task) && !isUnknown(task);
+  return (
+    task.status?.state === TaskState.RUNNING &&
+    task.status.manualState !== ManualState.STOPPED &&
+    !isLost(task) &&
+    !isUnknown(task)
+  );
 }
 
 export function hasFailed(task: Task): boolean {
@@ -141,7 +146,11 @@ export function isJob(service: Service): boolean {
 }
 
 export function isStopped(service: Service): boolean {
-  return service.run?.state === RunState.STOPPED;
+  if (service.run?.state === RunState.STOPPED) return true;
+  const tasks = tasksOfService(service.id).filter(isCurrent);
+  return (
+    tasks.length > 0 && tasks.every((task) => task.status?.manualState === ManualState.STOPPED)
+  );
 }
 
 function progressStatus(service: LiveService): Status {
