@@ -14,6 +14,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use http::HeaderMap;
 use serde_json::{Value, json};
+use shoal_docker::api_json::null_if_empty;
 use shoal_proto::v1::build_request::Request as Part;
 use shoal_proto::v1::{BuildRequest, BuildSpec, ContextArchive, PruneBuildCacheRequest};
 
@@ -90,5 +91,6 @@ async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> 
     let until = until_filter(&filters)?;
     let request = PruneBuildCacheRequest { all: query.flag("all"), until, keep_bytes };
     let pruned = api.client.builds.prune_build_cache(request).await?.into_inner();
-    Ok(Json(json!({ "CachesDeleted": pruned.removed, "SpaceReclaimed": pruned.freed_bytes })))
+    let removed = null_if_empty(pruned.removed);
+    Ok(Json(json!({ "CachesDeleted": removed, "SpaceReclaimed": pruned.freed_bytes })))
 }

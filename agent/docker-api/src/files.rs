@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
+use shoal_docker::api_json::null_if_empty;
 use shoal_docker::text::rfc3339;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1;
@@ -144,7 +145,7 @@ fn upload_requests(
 
 async fn export(State(mut api): State<Api>, Path(container): Path<String>) -> Result<Response> {
     let chunks = api.client.containers.export_container(v1::ContainerRequest { container }).await?;
-    Ok(byte_stream(TAR, chunks.into_inner().map(|chunk| Ok(chunk?.data))))
+    Ok(byte_stream("application/octet-stream", chunks.into_inner().map(|chunk| Ok(chunk?.data))))
 }
 
 async fn changes(State(mut api): State<Api>, Path(container): Path<String>) -> Result<Json<Value>> {
@@ -154,7 +155,7 @@ async fn changes(State(mut api): State<Api>, Path(container): Path<String>) -> R
         // Docker numbers the kinds: changed, added, deleted.
         Some(json!({ "Path": path, "Kind": "CAD".find(kind)? }))
     });
-    Ok(Json(changes.collect()))
+    Ok(Json(null_if_empty(changes.collect::<Value>())))
 }
 
 #[cfg(test)]

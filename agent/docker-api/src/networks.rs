@@ -11,15 +11,15 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use http::StatusCode;
 use serde_json::{Value, json};
+use shoal_docker::api_json;
 use shoal_docker::filter::network as filter;
-use shoal_docker::inspect_json;
+use shoal_proto::StatusExt as _;
 use shoal_proto::api::time::system_time;
 use shoal_proto::spec::label::matches_labels;
 use shoal_proto::v1::{
     ErrorReason, GetNetworkRequest, GetNetworkResponse, ListNetworksRequest, Network,
     PruneNetworksRequest,
 };
-use shoal_proto::{StatusExt as _, docker_id};
 use tonic::Code;
 
 use crate::Api;
@@ -38,22 +38,8 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/networks/{id}/disconnect", post(endpoint::disconnect))
 }
 
-fn view(mut found: GetNetworkResponse) -> Value {
-    for container in &mut found.allocated {
-        container.id = docker_id(&container.id);
-    }
-    let mut shown = inspect_json::network(&found).to_json();
-    let containers =
-        shown["Containers"].as_object_mut().into_iter().flat_map(|all| all.values_mut());
-    for container in containers.filter_map(Value::as_object_mut) {
-        // Only `ctl` has this field.
-        container.remove("Holder");
-    }
-    shown
-}
-
 fn view_without_containers(network: Option<Network>) -> Value {
-    view(GetNetworkResponse { network, allocated: Vec::new() })
+    api_json::network(GetNetworkResponse { network, allocated: Vec::new() })
 }
 
 async fn list(State(api): State<Api>, query: Query) -> Result<Json<Vec<Value>>> {
@@ -85,7 +71,7 @@ async fn inspect(
     let request = GetNetworkRequest { network: name.clone() };
     match api.client.containers.get_node_network(request.clone()).await {
         Ok(found) if in_scope(&found.get_ref().network) => {
-            return Ok(Json(view(found.into_inner())));
+            return Ok(Json(api_json::network(found.into_inner())));
         }
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
         _ => {}
@@ -134,7 +120,7 @@ async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> 
             name => removed.push(name?),
         }
     }
-    Ok(Json(json!({ "NetworksDeleted": removed })))
+    Ok(Json(json!({ "NetworksDeleted": api_json::null_if_empty(removed) })))
 }
 
 fn is_selected(request: &PruneNetworksRequest, network: &Network) -> bool {

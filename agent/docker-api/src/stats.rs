@@ -8,6 +8,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
+use shoal_docker::api_json::Rule::{NullIfEmpty, OmitEmpty};
+use shoal_docker::api_json::{Rules, encode};
 use shoal_docker::text::rfc3339;
 use shoal_docker::top;
 use shoal_proto::v1;
@@ -19,6 +21,17 @@ use crate::request::Query;
 use crate::response::{Json, json_lines};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The fields are those that dockerd reports with cgroup v2.
+const RULES: Rules<'_> = &[
+    ("", OmitEmpty, "networks"),
+    ("pids_stats", OmitEmpty, "current limit"),
+    ("cpu_stats", OmitEmpty, "system_cpu_usage online_cpus"),
+    ("precpu_stats", OmitEmpty, "system_cpu_usage online_cpus"),
+    ("blkio_stats", NullIfEmpty, "io_serviced_recursive io_queue_recursive io_merged_recursive"),
+    ("blkio_stats", NullIfEmpty, "io_service_time_recursive io_wait_time_recursive"),
+    ("blkio_stats", NullIfEmpty, "io_time_recursive sectors_recursive"),
+];
 
 pub(crate) fn routes() -> Router<Api> {
     Router::new()
@@ -62,22 +75,37 @@ fn document(container: &v1::ContainerSummary, previous: &Counters, current: &Cou
     let time = |sample: &Counters| {
         sample.time.as_ref().map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), rfc3339)
     };
-    let networks = current.interfaces.iter().map(|(name, io)| {
-        (name.clone(), json!({ "rx_bytes": io.input_bytes, "tx_bytes": io.output_bytes }))
-    });
-    json!({
+    // The host's traffic is not the container's.
+    let networks = current.interfaces.iter().filter(|_| container.network_mode != "host");
+    let networks = networks.map(|(name, io)| (name.clone(), traffic(io)));
+    let document = json!({
         "id": shoal_proto::docker_id(&container.id),
         "name": format!("/{}", shoal_docker::status::docker_name(container)),
         "read": time(current),
         "preread": time(previous),
         "pids_stats": { "current": current.pids, "limit": current.pids_limit },
-        "blkio_stats": { "io_service_bytes_recursive": block_io(current) },
+        "blkio_stats": { "io_service_bytes_recursive": current.time.map(|_| block_io(current)) },
         "num_procs": 0,
         "storage_stats": {},
         "cpu_stats": cpu(current),
         "precpu_stats": cpu(previous),
-        "memory_stats": memory(current),
+        "memory_stats": current.time.map_or(json!({}), |_| memory(current)),
         "networks": networks.collect::<Value>(),
+    });
+    encode(document, RULES)
+}
+
+fn traffic(io: &v1::IoCounters) -> Value {
+    let [received, sent] = [io.input_packets, io.output_packets].map(Option::unwrap_or_default);
+    json!({
+        "rx_bytes": io.input_bytes,
+        "rx_packets": received.transferred,
+        "rx_errors": received.errors,
+        "rx_dropped": received.dropped,
+        "tx_bytes": io.output_bytes,
+        "tx_packets": sent.transferred,
+        "tx_errors": sent.errors,
+        "tx_dropped": sent.dropped,
     })
 }
 
@@ -93,6 +121,7 @@ fn cpu(sample: &Counters) -> Value {
         "throttling_data": {
             "periods": sample.periods,
             "throttled_periods": sample.throttled_periods,
+            "throttled_time": sample.throttled_nanos,
         },
     })
 }
@@ -105,6 +134,10 @@ fn memory(sample: &Counters) -> Value {
         "stats": {
             "anon": sample.anonymous_bytes,
             "rss": sample.anonymous_bytes,
+            "total_rss": sample.anonymous_bytes,
+            "file": sample.file_bytes,
+            "cache": sample.file_bytes,
+            "total_cache": sample.file_bytes,
             "inactive_file": sample.inactive_file_bytes,
             "total_inactive_file": sample.inactive_file_bytes,
         },

@@ -11,8 +11,8 @@ use axum::{Extension, Router};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_docker::api_json;
 use shoal_docker::filter::{Filter, parse_bool, volume as filter};
-use shoal_docker::inspect_json;
 use shoal_docker::mapping::mount::{CSI_ALTERNATIVE, check_driver};
 use shoal_proto::v1::{
     CreateVolumeRequest, ListVolumesRequest, PruneVolumesRequest, Volume, VolumeRequest,
@@ -43,17 +43,14 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/volumes/{id}", get(inspect).put(update).delete(remove))
 }
 
-fn view(volume: &Volume) -> Value {
-    inspect_json::volume(volume).to_json()
-}
-
 async fn list(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
     let filters = query.filters_with(filter::parse)?;
     let volumes =
         api.client.volumes.list_volumes(ListVolumesRequest::default()).await?.into_inner().volumes;
     let matches = filter::matcher(&filters)?;
-    let shown: Vec<Value> = volumes.iter().filter(|one| matches(one)).map(view).collect();
-    Ok(Json(json!({ "Volumes": shown, "Warnings": [] })))
+    let shown: Vec<Value> =
+        volumes.iter().filter(|one| matches(one)).map(api_json::volume).collect();
+    Ok(Json(json!({ "Volumes": shown, "Warnings": null })))
 }
 
 async fn create(State(mut api): State<Api>, body: Document) -> Result<(StatusCode, Json<Value>)> {
@@ -62,7 +59,7 @@ async fn create(State(mut api): State<Api>, body: Document) -> Result<(StatusCod
     check_driver(&driver)?;
     let created =
         api.client.volumes.create_volume(CreateVolumeRequest { name, labels, options }).await?;
-    Ok((StatusCode::CREATED, Json(view(created.get_ref()))))
+    Ok((StatusCode::CREATED, Json(api_json::volume(created.get_ref()))))
 }
 
 /// Returns a volume. An invalid name is reported as missing, because `docker inspect` tries each
@@ -77,7 +74,7 @@ async fn find(api: &mut Api, name: &str) -> Result<Volume> {
 }
 
 async fn inspect(State(mut api): State<Api>, Path(name): Path<String>) -> Result<Json<Value>> {
-    Ok(Json(view(&find(&mut api, &name).await?)))
+    Ok(Json(api_json::volume(&find(&mut api, &name).await?)))
 }
 
 async fn remove(

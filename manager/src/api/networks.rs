@@ -77,6 +77,7 @@ pub(super) fn get(store: &Store, name: &str) -> Result<GetNetworkResponse, Statu
         address6: network.ipv6_for(address).map(|second| second.to_string()).unwrap_or_default(),
         id,
         name,
+        mac_address: String::new(),
     });
     Ok(GetNetworkResponse { network: Some((&**network).into()), allocated: held.collect() })
 }

@@ -3,6 +3,7 @@
 //! - [`mapping`] converts container and service specs to and from Docker's JSON.
 //! - [`request`] decodes JSON as dockerd does.
 //! - [`inspect_json`] converts API messages to the documents that `docker inspect` prints.
+//! - [`api_json`] encodes those documents exactly as dockerd does.
 //! - [`Value`] holds such a document, with Go's rules for printing and JSON encoding.
 //! - [`filter`] implements the `--filter` options of Docker's listings.
 //! - [`event`], [`top`] and [`detach_keys`] implement the formats of those features.
@@ -13,6 +14,7 @@
 //! The crate is pure, which `clippy.toml` enforces. Of Shoal's crates it depends only on
 //! `shoal-proto`.
 
+pub mod api_json;
 pub mod detach_keys;
 pub mod event;
 pub mod filter;

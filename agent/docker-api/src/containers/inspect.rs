@@ -4,9 +4,8 @@ use std::time::SystemTime;
 
 use axum::extract::{Path, State};
 use serde_json::Value;
+use shoal_docker::api_json;
 use shoal_docker::filter::{ancestor, container as filter};
-use shoal_docker::inspect_json;
-use shoal_docker::mapping::container::IdForm;
 use shoal_docker::status::{docker_name, is_up};
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1::{InspectContainerRequest, ListContainersRequest};
@@ -38,7 +37,7 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
     filter::retain_matching(&filters, &built, &mut containers)?;
     let now = timestamp(SystemTime::now());
     let shown = containers.iter().filter(|one| all || is_up(one)).take(limit.unwrap_or(usize::MAX));
-    Ok(Json(shown.map(|one| inspect_json::container_summary(one, &now).to_json()).collect()))
+    Ok(Json(shown.map(|one| api_json::container_summary(one, &now)).collect()))
 }
 
 pub(super) async fn inspect(
@@ -52,5 +51,5 @@ pub(super) async fn inspect(
         return Err(ApiError::not_found("container", &name));
     };
     config.name = docker_name(summary).to_owned();
-    Ok(Json(inspect_json::container(&found, IdForm::Docker).to_json()))
+    Ok(Json(api_json::container(&found)))
 }

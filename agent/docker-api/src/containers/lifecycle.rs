@@ -3,6 +3,7 @@
 use axum::extract::{Path, State};
 use http::StatusCode;
 use serde_json::{Value, json};
+use shoal_docker::api_json::null_if_empty;
 use shoal_docker::mapping::container::{grace_period, parse_update};
 use shoal_proto::docker_id;
 use shoal_proto::v1::{self, ContainerRequest, ContainerResponse, StopContainerRequest};
@@ -127,7 +128,7 @@ pub(super) async fn update(
 ) -> Result<Json<Value>> {
     let (request, mut warnings) = parse_update(container, &body.0)?;
     warnings.extend(api.client.containers.update_container(request).await?.into_inner().warnings);
-    Ok(Json(json!({ "Warnings": warnings })))
+    Ok(Json(json!({ "Warnings": null_if_empty(warnings) })))
 }
 
 pub(super) async fn prune(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
@@ -142,5 +143,6 @@ pub(super) async fn prune(State(mut api): State<Api>, query: Query) -> Result<Js
         tracing::warn!(%error, "cannot prune a container");
     }
     let removed: Vec<String> = pruned.removed.iter().map(|id| docker_id(id)).collect();
+    let removed = null_if_empty(removed);
     Ok(Json(json!({ "ContainersDeleted": removed, "SpaceReclaimed": pruned.freed_bytes })))
 }

@@ -4,7 +4,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_docker::filter::{self, Filter, parse_bool};
-use shoal_docker::{history, inspect_json};
+use shoal_docker::{api_json, history};
 use shoal_proto::spec::platform::Platform;
 use shoal_proto::v1::{
     DiskUsageRequest, ImageSummary, InspectImageRequest, InspectImageResponse, ListImagesRequest,
@@ -37,7 +37,7 @@ pub(super) async fn list(mut api: Api, query: &Query) -> Result<Response> {
     }
     let entry = |image: &ImageSummary| {
         let usage = usages.iter().find(|one| one.image.iter().any(|own| own.id == image.id));
-        inspect_json::image_summary(image, usage).to_json()
+        api_json::image_summary(image, usage)
     };
     Ok(Json(images.iter().map(entry).collect::<Vec<_>>()).into_response())
 }
@@ -67,7 +67,7 @@ async fn find(mut api: Api, name: &str, query: &Query) -> Result<InspectImageRes
 
 pub(super) async fn inspect(api: Api, name: &str, query: &Query) -> Result<Response> {
     let found = find(api, name, query).await?;
-    Ok(Json(inspect_json::image(&found).to_json()).into_response())
+    Ok(Json(api_json::image(&found)).into_response())
 }
 
 pub(super) async fn history(api: Api, name: &str, query: &Query) -> Result<Response> {
@@ -128,7 +128,7 @@ pub(super) async fn prune(mut api: Api, query: &Query) -> Result<Response> {
     };
     let pruned = api.client.images.prune_images(request).await?.into_inner();
     let deleted = removals(&pruned.untagged, &pruned.deleted);
-    let report = json!({ "ImagesDeleted": deleted, "SpaceReclaimed": pruned.freed_bytes });
+    let report = json!({ "ImagesDeleted": api_json::null_if_empty(deleted), "SpaceReclaimed": pruned.freed_bytes });
     Ok(Json(report).into_response())
 }
 

@@ -2,9 +2,12 @@
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_docker::api_json::{Rule, encode};
 use shoal_proto::v1;
 use shoal_proto::v1::attach_response::Part as Event;
 use tokio::sync::mpsc;
@@ -129,7 +132,11 @@ pub(super) async fn inspect(
     let instance = find(&mut api, &id).await?;
     let config = instance.config.unwrap_or_default();
     let exec = config.exec.unwrap_or_default();
-    Ok(Json(json!({
+    let detach_keys = match config.detach_keys.as_str() {
+        "" => String::new(),
+        keys => BASE64_STANDARD.encode(super::detach_keys(keys)?),
+    };
+    let document = json!({
         "ID": id,
         "Running": instance.running,
         "ExitCode": instance.exit_code,
@@ -145,8 +152,10 @@ pub(super) async fn inspect(
         "OpenStdout": !config.discard_stdout,
         "CanRemove": false,
         "ContainerID": shoal_proto::docker_id(&exec.container),
+        "DetachKeys": detach_keys,
         "Pid": instance.pid,
-    })))
+    });
+    Ok(Json(encode(document, &[("ProcessConfig", Rule::OmitEmpty, "user")])))
 }
 
 pub(super) async fn resize(

@@ -3,12 +3,12 @@
 use axum::extract::{Path, State};
 use serde::Deserialize;
 use serde_json::Value;
+use shoal_docker::api_json;
 use shoal_docker::filter::{Filter, has_label, passes_filters};
-use shoal_docker::inspect_json;
 use shoal_proto::StatusExt as _;
 use shoal_proto::v1::{
-    ErrorReason, GetNodeRequest, ListNodesRequest, Node, NodeAvailability, NodeRole,
-    RemoveNodeRequest, UpdateNodeRequest,
+    ErrorReason, GetClusterRequest, GetNodeRequest, ListNodesRequest, Node, NodeAvailability,
+    NodeRole, RemoveNodeRequest, UpdateNodeRequest,
 };
 
 use super::{Labels, choice, current_version, removed_labels, update_error};
@@ -34,13 +34,18 @@ pub(super) struct NodeSpec {
     availability: String,
 }
 
-pub(super) async fn list(State(api): State<Api>, query: Query) -> Result<Json<Value>> {
+pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Json<Value>> {
     let filters = query.filters(&FILTERS)?;
     let labels = filters.iter().filter(|one| one.key == "node.label").map(|one| one.value.clone());
     let request = ListNodesRequest { labels: labels.collect(), ..Default::default() };
     let mut nodes = api.client.list(request).await?;
     nodes.retain(|node| passes_filters(&filters, |filter| matches(node, filter)));
-    Ok(Json(nodes.iter().map(|node| inspect_json::node(node).to_json()).collect()))
+    let root = root_pem(&mut api).await?;
+    Ok(Json(nodes.iter().map(|node| api_json::node(node, &root)).collect()))
+}
+
+async fn root_pem(api: &mut Api) -> Result<String> {
+    Ok(api.client.control.get_cluster(GetClusterRequest {}).await?.into_inner().root_pem)
 }
 
 fn matches(node: &Node, Filter { key, value }: &Filter) -> bool {
@@ -64,7 +69,8 @@ pub(super) async fn inspect(
     State(mut api): State<Api>,
     Path(id): Path<String>,
 ) -> Result<Json<Value>> {
-    Ok(Json(inspect_json::node(&find(&mut api, id).await?).to_json()))
+    let node = find(&mut api, id).await?;
+    Ok(Json(api_json::node(&node, &root_pem(&mut api).await?)))
 }
 
 pub(super) async fn update(

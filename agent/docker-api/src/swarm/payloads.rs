@@ -8,8 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use shoal_docker::api_json;
 use shoal_docker::filter::{Filter, has_label, passes_filters};
-use shoal_docker::inspect_json;
 use shoal_docker::mapping::service::Driver;
 use shoal_proto::v1::{self, Payload, PayloadKind};
 
@@ -102,7 +102,16 @@ async fn list(
             _ => has_label(&spec.labels, value),
         })
     });
-    Ok(Json(payloads.iter().map(|payload| inspect_json::payload(payload).to_json()).collect()))
+    // The native list omits the data. A config that is removed meanwhile is listed without it.
+    if kind == PayloadKind::Config {
+        for config in &mut payloads {
+            match find_exact(&mut api, kind, config.id.clone()).await {
+                Err(error) if error.status == StatusCode::NOT_FOUND => {}
+                found => *config = found?,
+            }
+        }
+    }
+    Ok(Json(payloads.iter().map(api_json::payload).collect()))
 }
 
 async fn inspect(
@@ -110,7 +119,7 @@ async fn inspect(
     Extension(kind): Extension<PayloadKind>,
     Path(id): Path<String>,
 ) -> Result<Json<Value>> {
-    Ok(Json(inspect_json::payload(&find(&mut api, kind, id).await?).to_json()))
+    Ok(Json(api_json::payload(&find(&mut api, kind, id).await?)))
 }
 
 async fn create(
@@ -161,10 +170,15 @@ async fn remove(
     Path(id): Path<String>,
 ) -> Result<StatusCode> {
     let id = find(&mut api, kind, id).await?.id;
-    if kind == PayloadKind::Secret {
-        api.client.secrets.remove_secret(v1::RemoveSecretRequest { secret: id }).await?;
+    let failure = if kind == PayloadKind::Secret {
+        api.client.secrets.remove_secret(v1::RemoveSecretRequest { secret: id }).await.err()
     } else {
-        api.client.configs.remove_config(v1::RemoveConfigRequest { config: id }).await?;
+        api.client.configs.remove_config(v1::RemoveConfigRequest { config: id }).await.err()
+    };
+    match failure.map(ApiError::from) {
+        None => Ok(StatusCode::NO_CONTENT),
+        // Swarm reports a secret that is in use as an invalid argument.
+        Some(error) if error.status == StatusCode::CONFLICT => Err(ApiError::bad_request(error)),
+        Some(error) => Err(error),
     }
-    Ok(StatusCode::NO_CONTENT)
 }

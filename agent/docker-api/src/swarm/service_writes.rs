@@ -9,6 +9,7 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
+use shoal_docker::api_json::null_if_empty;
 use shoal_docker::mapping::service::{self, merge};
 use shoal_proto::v1::{
     CreateServiceRequest, GetNetworkRequest, ImageOrigin, RegistryAuth, RemoveServiceRequest,
@@ -45,7 +46,7 @@ pub(super) async fn create(
     let created = api.client.control.create_service(request).await?.into_inner();
     warnings.extend(created.warnings);
     let id = created.service.unwrap_or_default().id;
-    Ok((StatusCode::CREATED, Json(json!({ "ID": id, "Warnings": warnings }))))
+    Ok((StatusCode::CREATED, Json(json!({ "ID": id, "Warnings": null_if_empty(warnings) }))))
 }
 
 async fn await_removal(api: &mut Api, name: &str) {
@@ -67,7 +68,7 @@ pub(super) async fn update(
     if choice("rollback", &query.string("rollback"), &[("none", false), ("previous", true)])? {
         let request = RollbackServiceRequest { service: service.id, ..Default::default() };
         api.client.control.rollback_service(request).await?;
-        return Ok(Json(json!({ "Warnings": [] })));
+        return Ok(Json(json!({ "Warnings": null })));
     }
     let current = service.spec.unwrap_or_default();
     let mut spec = merge::apply(&current, parse(&mut api, &document).await?, (major, minor))?;
@@ -77,7 +78,7 @@ pub(super) async fn update(
         UpdateServiceRequest { service: service.id, version, spec: Some(spec), registry_auth };
     let updated = api.client.control.update_service(request).await.map_err(update_error)?;
     warnings.extend(updated.into_inner().warnings);
-    Ok(Json(json!({ "Warnings": warnings })))
+    Ok(Json(json!({ "Warnings": null_if_empty(warnings) })))
 }
 
 pub(super) async fn remove(State(mut api): State<Api>, Path(id): Path<String>) -> Result<()> {

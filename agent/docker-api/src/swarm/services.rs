@@ -2,8 +2,8 @@
 
 use axum::extract::{Path, State};
 use serde_json::{Value, json};
+use shoal_docker::api_json;
 use shoal_docker::filter::{Filter, has_label, passes_filters};
-use shoal_docker::inspect_json;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{GetServiceRequest, ListServicesRequest, Service, UpdateState};
 
@@ -16,9 +16,10 @@ pub(super) async fn list(State(api): State<Api>, query: Query) -> Result<Json<Va
     let filters = query.filters(&["id", "name", "label", "mode", "runtime"])?;
     let summaries = api.client.list(ListServicesRequest::default()).await?;
     let services = summaries.into_iter().filter_map(|summary| {
-        let mut service = view(summary.service.filter(|service| {
+        let service = summary.service.filter(|service| {
             !service.removing && passes_filters(&filters, |filter| matches(service, filter))
-        })?);
+        })?;
+        let mut service = view(service, false);
         if let Some(counts) = summary.counts.filter(|_| query.flag("status")) {
             service["ServiceStatus"] = json!({
                 "RunningTasks": counts.running,
@@ -50,8 +51,9 @@ fn matches(service: &Service, Filter { key, value }: &Filter) -> bool {
 pub(super) async fn inspect(
     State(mut api): State<Api>,
     Path(id): Path<String>,
+    query: Query,
 ) -> Result<Json<Value>> {
-    Ok(Json(view(find(&mut api, &id).await?)))
+    Ok(Json(view(find(&mut api, &id).await?, query.flag("insertDefaults"))))
 }
 
 /// Finds a service by name, ID or unique ID prefix.
@@ -66,7 +68,7 @@ pub(super) async fn find_any(api: &mut Api, name: &str) -> Result<Service> {
     Ok(api.client.control.get_service(request).await?.into_inner().service.unwrap_or_default())
 }
 
-fn view(mut service: Service) -> Value {
+fn view(mut service: Service, with_defaults: bool) -> Value {
     // Docker clears the status on every change. The CLI stops waiting when it sees "completed".
     let changed_at = service.meta.and_then(|meta| meta.updated_at);
     service.update.take_if(|update| {
@@ -75,5 +77,5 @@ fn view(mut service: Service) -> Value {
     });
     // Service discovery reaches a single-container service at its stable address.
     service.vips.iter_mut().for_each(|vip| vip.stable = false);
-    inspect_json::service(&service).to_json()
+    api_json::service(&service, with_defaults)
 }

@@ -6,7 +6,7 @@ use axum::response::Response;
 use futures_util::Stream;
 use serde_json::Value;
 use shoal_docker::filter::{Filter, passes_filters};
-use shoal_docker::{inspect_json, status};
+use shoal_docker::{api_json, status};
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
     self, ListTasksRequest, LogEntry, LogsRequest, Service, Task, TaskSpec, TaskState,
@@ -59,7 +59,8 @@ pub(super) async fn list(State(mut api): State<Api>, query: Query) -> Result<Jso
         })?;
         tasks = tasks.into_iter().filter_map(|task| for_progress(&service, task)).collect();
     }
-    Ok(Json(tasks.iter().map(|task| inspect_json::task(task).to_json()).collect()))
+    let networks = api.client.list(v1::ListNetworksRequest::default()).await?;
+    Ok(Json(tasks.iter().map(|task| api_json::task(task, &networks)).collect()))
 }
 
 fn matches(task: &Task, Filter { key, value }: &Filter) -> bool {
@@ -104,8 +105,9 @@ pub(super) async fn inspect(
     let task = match find(&mut api, &id).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => logged_tasks::find(&id).ok_or(error),
         found => found,
-    };
-    Ok(Json(inspect_json::task(&task?).to_json()))
+    }?;
+    let networks = api.client.list(v1::ListNetworksRequest::default()).await?;
+    Ok(Json(api_json::task(&task, &networks)))
 }
 
 pub(super) async fn logs(

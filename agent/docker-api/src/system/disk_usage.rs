@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use axum::extract::State;
 use serde_json::{Value, json};
-use shoal_docker::inspect_json;
+use shoal_docker::api_json;
 use shoal_docker::text::rfc3339;
 use shoal_proto::api::time::timestamp;
 use shoal_proto::v1;
@@ -29,11 +29,11 @@ pub(super) async fn disk_usage(State(mut api): State<Api>, query: Query) -> Resu
     }
     let usage = api.client.containers.disk_usage(v1::DiskUsageRequest {}).await?.into_inner();
     let now = timestamp(SystemTime::now());
-    let images = usage.images.iter().filter_map(|usage| {
-        Some(inspect_json::image_summary(usage.image.as_ref()?, Some(usage)).to_json())
-    });
-    let containers =
-        usage.containers.iter().map(|one| inspect_json::container_summary(one, &now).to_json());
+    let images = usage
+        .images
+        .iter()
+        .filter_map(|usage| Some(api_json::image_summary(usage.image.as_ref()?, Some(usage))));
+    let containers = usage.containers.iter().map(|one| api_json::container_summary(one, &now));
     let mut document = json!({
         "LayersSize": usage.image_total.unwrap_or_default().size_bytes,
         "Images": images.collect::<Value>(),
@@ -50,7 +50,7 @@ pub(super) async fn disk_usage(State(mut api): State<Api>, query: Query) -> Resu
 }
 
 fn volume(volume: &v1::Volume) -> Value {
-    let mut document = inspect_json::volume(volume).to_json();
+    let mut document = api_json::volume(volume);
     document["UsageData"] = json!({ "Size": volume.size, "RefCount": volume.used_by.len() });
     document
 }

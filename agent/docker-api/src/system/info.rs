@@ -2,6 +2,9 @@
 
 use axum::extract::State;
 use serde_json::{Value, json};
+use shoal_docker::api_json::Rule::{NullIfEmpty, OrText, OrZero};
+use shoal_docker::api_json::{Rules, encode};
+use shoal_docker::inspect_json::NETWORK_DRIVERS;
 use shoal_proto::spec::log;
 use shoal_proto::v1;
 use shoal_proto::v1::{ContainerStatus, Finding, HostFeature};
@@ -10,6 +13,13 @@ use crate::Api;
 use crate::error::Result;
 use crate::response::Json;
 use crate::version::{ApiVersion, ENGINE_VERSION};
+
+/// dockerd always sends these fields, although most describe components that Shoal lacks.
+const UNSET: Rules<'_> = &[
+    ("", OrText(""), "HttpProxy HttpsProxy NoProxy InitBinary Isolation OSVersion"),
+    ("", OrZero, "NEventsListener NFd NGoroutines"),
+    ("", NullIfEmpty, "GenericResources Warnings"),
+];
 
 async fn engine(api: &mut Api) -> Result<v1::GetEngineInfoResponse> {
     Ok(api.client.containers.get_engine_info(v1::GetEngineInfoRequest {}).await?.into_inner())
@@ -53,7 +63,8 @@ pub(super) async fn info(State(mut api): State<Api>) -> Result<Json<Value>> {
     let counts = counts(&mut api).await?;
     let swarm = crate::swarm::info(&mut api).await;
     let limits = limits(&shoal_findings::current());
-    Ok(Json(merge([host, counts, limits, features(), json!({ "Swarm": swarm })])))
+    let info = merge([host, counts, limits, features(), json!({ "Swarm": swarm })]);
+    Ok(Json(encode(info, UNSET)))
 }
 
 async fn counts(api: &mut Api) -> Result<Value> {
@@ -131,13 +142,17 @@ fn features() -> Value {
         "CgroupDriver": "cgroupfs",
         "Plugins": {
             "Volume": ["local"],
-            "Network": ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"],
-            "Authorization": [],
+            "Network": NETWORK_DRIVERS,
+            "Authorization": null,
             "Log": log::DRIVERS,
         },
         "IndexServerAddress": "https://index.docker.io/v1/",
-        "RegistryConfig": { "InsecureRegistryCIDRs": [], "IndexConfigs": {}, "Mirrors": [] },
-        "Runtimes": { "shoal": {} },
+        "RegistryConfig": { "InsecureRegistryCIDRs": [], "IndexConfigs": {}, "Mirrors": null },
+        "Runtimes": { "runc": {}, "shoal": {} },
+        "ContainerdCommit": { "ID": "" },
+        "RuncCommit": { "ID": "" },
+        "InitCommit": { "ID": "" },
+        "CDISpecDirs": ["/etc/cdi", "/var/run/cdi"],
         "DefaultRuntime": "shoal",
         "LiveRestoreEnabled": true,
         "ExperimentalBuild": false,

@@ -339,6 +339,7 @@ impl ContainerOps {
             Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
         };
         inspect::add_compose_names(&self.standalone, found.summary.as_mut_slice());
+        found.exec_ids = self.exec_instances.unfinished(&found.summary().id);
         if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
             inspect::add_size(self.node(), summary, &caller).await;
         }

@@ -28,12 +28,16 @@ pub struct Usage {
     pub periods: u64,
     /// The number of periods in which the CPU quota was exhausted.
     pub throttled: u64,
+    /// Time for which the CPU quota held the container back, in nanoseconds.
+    pub throttled_time: u64,
     /// Memory usage in bytes, excluding inactive file cache.
     pub memory: u64,
     /// Anonymous memory in bytes.
     pub anonymous: u64,
     /// Inactive file cache in bytes.
     pub cache: u64,
+    /// Active and inactive file cache in bytes.
+    pub file: u64,
     /// The memory limit in bytes, or 0 if unlimited.
     pub memory_limit: u64,
     /// The number of processes and threads.
@@ -88,12 +92,12 @@ fn v1(controller: &str, path: &Path, usage: &mut Usage) {
             usage.cpu_system = number(path, "cpuacct.usage_sys");
         }
         "cpu" => {
-            [usage.periods, usage.throttled] =
-                fields(path, "cpu.stat", ["nr_periods", "nr_throttled"]);
+            [usage.periods, usage.throttled, usage.throttled_time] =
+                fields(path, "cpu.stat", ["nr_periods", "nr_throttled", "throttled_time"]);
         }
         "memory" => {
-            [usage.cache, usage.anonymous] =
-                fields(path, "memory.stat", ["total_inactive_file", "total_rss"]);
+            [usage.cache, usage.anonymous, usage.file] =
+                fields(path, "memory.stat", ["total_inactive_file", "total_rss", "total_cache"]);
             usage.memory = number(path, "memory.usage_in_bytes").saturating_sub(usage.cache);
             usage.memory_limit = number(path, "memory.limit_in_bytes");
         }
@@ -134,11 +138,13 @@ fn device_entry<'a>(usage: &'a mut Usage, device: &str) -> &'a mut DeviceUsage {
 }
 
 fn v2(path: &Path, usage: &mut Usage) {
-    let names = ["usage_usec", "system_usec", "nr_periods", "nr_throttled"];
-    let [total, system, periods, throttled] = fields(path, "cpu.stat", names);
+    let names = ["usage_usec", "system_usec", "nr_periods", "nr_throttled", "throttled_usec"];
+    let [total, system, periods, throttled, held_back] = fields(path, "cpu.stat", names);
     (usage.cpu, usage.cpu_system) = (total * 1000, system * 1000);
     (usage.periods, usage.throttled) = (periods, throttled);
-    [usage.cache, usage.anonymous] = fields(path, "memory.stat", ["inactive_file", "anon"]);
+    usage.throttled_time = held_back * 1000;
+    [usage.cache, usage.anonymous, usage.file] =
+        fields(path, "memory.stat", ["inactive_file", "anon", "file"]);
     usage.memory = number(path, "memory.current").saturating_sub(usage.cache);
     usage.memory_limit = number(path, "memory.max");
     usage.pids = number(path, "pids.current");

@@ -354,6 +354,9 @@ fn payloads(object: &str, spec: &ServiceSpec) -> Result<(), SpecError> {
         }
         let target = match used.env.as_str() {
             "" if used.target.is_empty() => format!("{kind} {name}"),
+            "" if kind == shoal_proto::v1::PayloadKind::Secret && !used.target.starts_with('/') => {
+                format!("/run/secrets/{}", used.target)
+            }
             "" => used.target.clone(),
             variable => format!("variable {variable}"),
         };

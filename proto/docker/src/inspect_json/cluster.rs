@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::spec::log;
 use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{
-    ManagerState, Meta, Node, Payload, PayloadKind, PublishMode, Resources, Service, Task,
-    UpdateState,
+    ManagerState, Meta, Network, Node, Payload, PayloadKind, PublishMode, Resources, Service,
+    ServiceSpec, Task, UpdateState,
 };
 
 use super::time;
@@ -61,7 +62,11 @@ pub fn node(node: &Node) -> Value {
             "Hostname": &spec.name,
             "Platform": object! { "Architecture": platform.architecture, "OS": platform.os },
             "Resources": resources(host.resources.as_ref()),
-            "Engine": object! { "EngineVersion": host.agent_version, "Labels": host.labels },
+            "Engine": object! {
+                "EngineVersion": host.agent_version,
+                "Labels": host.labels,
+                "Plugins": plugins(),
+            },
         },
         "Status": object! {
             "State": status.state().to_string(),
@@ -76,6 +81,48 @@ pub fn node(node: &Node) -> Value {
         "Reserved": resources(node.reserved.as_ref()),
         "Free": resources(node.free.as_ref()),
     }
+}
+
+/// Lists the built-in drivers, which Docker calls plugins.
+fn plugins() -> Value {
+    let logs = log::DRIVERS.iter().map(|name| ("Log", *name));
+    let all = logs
+        .chain(super::NETWORK_DRIVERS.map(|name| ("Network", name)))
+        .chain([("Volume", "local")]);
+    Value::List(all.map(|(kind, name)| object! { "Type": kind, "Name": name }).collect())
+}
+
+/// Converts a network to Docker's `swarm.Network`.
+pub(crate) fn swarm_network(network: &Network) -> Value {
+    let (spec, meta) = (network.spec(), network.meta.unwrap_or_default());
+    let driver = object! { "Name": spec.driver() };
+    let subnet = object! { "Subnet": &network.subnet, "Gateway": &network.gateway };
+    let subnet6 = (!network.subnet6.is_empty()).then(|| object! { "Subnet": &network.subnet6 });
+    object! {
+        "ID": &network.id,
+        "Version": version(&meta),
+        "CreatedAt": time(meta.created_at.as_ref()),
+        "UpdatedAt": time(meta.updated_at.as_ref()),
+        "Spec": object! {
+            "Name": &spec.name,
+            "Labels": spec.labels.clone(),
+            "DriverConfiguration": driver.clone(),
+            "IPv6Enabled": Value::from(spec.enable_ipv6).or_omitted(),
+            "Internal": Value::from(spec.internal).or_omitted(),
+            "Attachable": Value::from(spec.attachable).or_omitted(),
+            "Scope": spec.scope(),
+        },
+        "DriverState": driver,
+        "IPAMOptions": object! {
+            "Driver": object! { "Name": "default" },
+            "Configs": [subnet].into_iter().chain(subnet6).collect::<Vec<_>>(),
+        },
+    }
+}
+
+/// Returns the spec that a rollback would restore.
+pub(crate) fn previous_spec(service: &Service) -> Option<&ServiceSpec> {
+    service.revisions.iter().rev().nth(1)?.spec.as_ref()
 }
 
 /// Converts a payload to Docker's `swarm.Secret` or `swarm.Config`. Only configs include their
@@ -114,14 +161,13 @@ pub fn service(service: &Service) -> Value {
     };
     let update = service.update.clone().unwrap_or_default();
     let job = service.job.clone().unwrap_or_default();
-    let before = service.revisions.iter().rev().nth(1).and_then(|revision| revision.spec.as_ref());
     object! {
         "ID": &service.id,
         "Version": version(&meta),
         "CreatedAt": time(meta.created_at.as_ref()),
         "UpdatedAt": time(meta.updated_at.as_ref()),
         "Spec": mapping::show(spec),
-        "PreviousSpec": before.map_or(Value::OMITTED, mapping::show),
+        "PreviousSpec": previous_spec(service).map_or(Value::OMITTED, mapping::show),
         "Endpoint": object! {
             "Spec": show_endpoint(spec),
             "Ports": show_ports(&service.ports),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_proto::v1::{
     ContainerMountInfo, ContainerNetworkInfo, ContainerSpec, ContainerStateInfo, ContainerStatus,
-    Health, HealthResult, InspectContainerResponse, PortSpec,
+    ContainerSummary, Health, HealthResult, InspectContainerResponse, PortSpec,
 };
 
 use super::time;
@@ -19,6 +19,10 @@ pub fn container(found: &InspectContainerResponse, ids: IdForm) -> Value {
     let state = summary.state.clone().unwrap_or_default();
     let mut args = found.args.clone();
     let path = if args.is_empty() { String::new() } else { args.remove(0) };
+    let etc_file = |name: &str| match found.etc_dir.as_str() {
+        "" => String::new(),
+        dir => format!("{dir}/{name}"),
+    };
     let size = |bytes: Option<u64>| bytes.map_or(Value::OMITTED, Value::from);
     object! {
         "Id": ids.id(&summary.id),
@@ -27,13 +31,16 @@ pub fn container(found: &InspectContainerResponse, ids: IdForm) -> Value {
         "Args": args,
         "State": self::state(&state, found),
         "Image": &found.image_id,
+        "ResolvConfPath": etc_file("resolv.conf"),
+        "HostnamePath": etc_file("hostname"),
+        "HostsPath": etc_file("hosts"),
         "LogPath": &found.log_path,
         "Name": format!("/{}", found.config().name),
         "RestartCount": state.restart_count,
         "Driver": "overlay2",
         "Platform": "linux",
         "GraphDriver": object! { "Name": "overlay2", "Data": Value::NIL },
-        "ExecIDs": Value::list_or_null(Vec::<String>::new()),
+        "ExecIDs": Value::list_or_null(found.exec_ids.clone()),
         "HostConfig": host_config,
         "SizeRw": size(summary.size_rw),
         "SizeRootFs": size(summary.size_root_fs),
@@ -120,7 +127,8 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     // Only the summary lists the networks `host` and `none`.
     let listed = &found.summary().endpoints;
     let all = listed.iter().chain(&found.networks);
-    let mut networks: BTreeMap<_, _> = all.map(|one| (one.name.clone(), endpoint(one))).collect();
+    let mut networks: BTreeMap<_, _> =
+        all.map(|one| (one.name.clone(), endpoint(one, found.summary()))).collect();
     for (network, wanted) in listed.iter().zip(&found.config().networks) {
         if let Some(Value::Struct(fields)) = networks.get_mut(&network.name) {
             fields.extend(mapping::network::show(wanted, found.summary()));
@@ -128,6 +136,7 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     }
     object! {
         "Ports": ports(published),
+        "SandboxID": runtime_id(found.summary(), "sandbox"),
         // A path usable with `nsenter --net=…`.
         "SandboxKey": if pid == 0 { String::new() } else { format!("/proc/{pid}/ns/net") },
         "IPAddress": &found.address,
@@ -141,12 +150,19 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
     }
 }
 
-pub(super) fn endpoint(network: &ContainerNetworkInfo) -> Value {
+/// Returns the ID of a part that exists only while the container has a process.
+fn runtime_id(container: &ContainerSummary, part: &str) -> String {
+    let has_process = container.state.as_ref().is_some_and(|state| state.pid != 0);
+    if has_process { super::derived_id(&container.id, part) } else { String::new() }
+}
+
+pub(super) fn endpoint(network: &ContainerNetworkInfo, container: &ContainerSummary) -> Value {
     let (address, length) = split(&network.address);
     let (address6, length6) = split(&network.address6);
     object! {
         "Aliases": Value::list_or_null(network.aliases.clone()),
         "NetworkID": &network.network_id,
+        "EndpointID": runtime_id(container, &network.network_id),
         "Gateway": &network.gateway,
         "IPAddress": address,
         "IPPrefixLen": length,

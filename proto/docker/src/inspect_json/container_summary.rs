@@ -14,7 +14,8 @@ pub fn container_summary(container: &ContainerSummary, now: &Timestamp) -> Value
     let state = container.state.clone().unwrap_or_default();
     let size = |bytes: Option<u64>| bytes.map_or(Value::OMITTED, Value::from);
     let ports = container.ports.iter().flat_map(PortSpec::individual_ports).map(|one| port(&one));
-    let networks = container.endpoints.iter().map(|one| (one.name.clone(), endpoint(one)));
+    let networks =
+        container.endpoints.iter().map(|one| (one.name.clone(), endpoint(one, container)));
     let mounts = container.mounts.iter().map(|one| mount(one, &ContainerSpec::default()));
     let mode = &container.network_mode;
     let mode =

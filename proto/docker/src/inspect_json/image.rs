@@ -35,6 +35,7 @@ pub fn image(found: &InspectImageResponse) -> Value {
         "Os": text_or("os", &platform.os),
         "Size": image.size,
         "VirtualSize": image.size,
+        "GraphDriver": object! { "Name": "overlay2", "Data": Value::NIL },
         "RootFS": object! { "Type": "layers", "Layers": layers },
         "Metadata": object! { "LastTagTime": super::time(None) },
     }

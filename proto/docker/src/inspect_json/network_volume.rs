@@ -39,6 +39,8 @@ pub fn network(found: &GetNetworkResponse) -> Value {
     let held = found.allocated.iter().map(|held| {
         let entry = object! {
             "Name": &held.name,
+            "EndpointID": super::derived_id(&held.id, &network.id),
+            "MacAddress": &held.mac_address,
             "IPv4Address": within(&held.address, &network.subnet),
             "IPv6Address": within(&held.address6, &network.subnet6),
             "Holder": &held.holder,

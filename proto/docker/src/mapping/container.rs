@@ -23,6 +23,7 @@ use shoal_proto::v1::{
 use shoal_proto::{TaskId, docker_id};
 
 pub use self::config::grace_period;
+pub(crate) use self::host_config::{MASKED_PATHS, READONLY_PATHS};
 use self::network::NetworkingConfig;
 use super::field::{Field, Settings, to_repeat};
 use crate::request::{self, Result};
@@ -134,8 +135,12 @@ impl CreateRequest {
         host_config::finish(&mut settings)?;
         let mut config = to_repeat(CONFIG, body);
         config.retain(|_, value| !value.is_null());
-        settings.config.docker_settings =
-            json!({ "Config": config, "HostConfig": to_repeat(HOST_CONFIG, host) }).to_string();
+        settings.config.docker_settings = json!({
+            "Config": config,
+            "HostConfig": to_repeat(HOST_CONFIG, host),
+            "Empty": host_config::empty_fields(host),
+        })
+        .to_string();
         let networking = request::decode(request::field(body, "NetworkingConfig"))?;
         Ok(Self { settings, networking })
     }

@@ -10,9 +10,9 @@ use shoal_proto::v1::{
     ContainerConfig, ContainerNetworkInfo, ContainerSummary, InspectContainerResponse,
 };
 
-use super::container::{CreateRequest, IdForm};
+use super::container::CreateRequest;
 use super::service;
-use crate::inspect_json;
+use crate::api_json;
 
 /// Fields that the body of a create request cannot set, by message.
 const NOT_IN_CONTAINER: &[(&str, &str)] = &[
@@ -112,7 +112,7 @@ fn inspect(config: &ContainerConfig) -> Json {
         config: Some(config.clone()),
         ..Default::default()
     };
-    let shown = inspect_json::container(&found, IdForm::Docker).to_json();
+    let shown = api_json::container(&found);
     let mut body = shown["Config"].clone();
     body["HostConfig"] = shown["HostConfig"].clone();
     body["NetworkingConfig"]["EndpointsConfig"] = shown["NetworkSettings"]["Networks"].clone();
@@ -165,7 +165,7 @@ fn every_service_field_survives_a_round_trip() {
         }
         body[key] = value;
         let spec = service::parse(&body).unwrap();
-        let again = service::parse(&service::show(&spec).to_json()).unwrap();
+        let again = service::parse(&api_json::service_spec(&spec)).unwrap();
         assert_eq!(again, spec, "the view loses or changes a setting");
         specs.push(proto_json(&spec));
     }
@@ -194,5 +194,5 @@ fn view_repeats_the_notation_of_the_request() {
         // The view adds empty host addresses.
         assert!(key == "PortBindings" || shown["HostConfig"][key] == *sent, "{key}");
     }
-    assert_eq!(shown["HostConfig"].get("Runtime"), Some(&Json::Null));
+    assert_eq!(shown["HostConfig"]["Runtime"], "runc");
 }

@@ -304,6 +304,7 @@ pub(super) fn inspect_standalone(
         image_config: record.image_config.clone(),
         health_results: checks.last.into(),
         failing_streak: checks.failing,
+        ..InspectContainerResponse::default()
     }
 }
 
@@ -389,6 +390,7 @@ pub(super) async fn inspect_task(node: &Node, task: &Task) -> InspectContainerRe
         image_config: image.to_string().unwrap_or_default(),
         health_results: checks.last.into(),
         failing_streak: checks.failing,
+        ..InspectContainerResponse::default()
     }
 }
 

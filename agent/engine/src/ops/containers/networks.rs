@@ -115,6 +115,7 @@ impl ContainerOps {
             Some(AllocatedAddress {
                 address: strip_prefix_len(&endpoint.address),
                 address6: strip_prefix_len(&endpoint.address6),
+                mac_address: endpoint.mac_address.clone(),
                 holder: format!("container {}", one.name),
                 id: one.id,
                 name: if one.compose_name.is_empty() { one.name } else { one.compose_name },

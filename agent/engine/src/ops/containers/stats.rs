@@ -111,7 +111,8 @@ pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResp
     let usage = node.runtime.usage(target.id());
     let uptime = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
     let host_cpus = crate::host::cpus() as u32;
-    let io = |input_bytes, output_bytes| IoCounters { input_bytes, output_bytes };
+    let io =
+        |input_bytes, output_bytes| IoCounters { input_bytes, output_bytes, ..Default::default() };
     let (interfaces, devices) = (process_interfaces(pid).into_iter(), usage.devices.iter());
     GetContainerCountersResponse {
         time: Some(timestamp(SystemTime::now())),
@@ -121,6 +122,8 @@ pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResp
         host_cpus,
         periods: usage.periods,
         throttled_periods: usage.throttled,
+        throttled_nanos: usage.throttled_time,
+        file_bytes: usage.file,
         memory_bytes: usage.memory,
         anonymous_bytes: usage.anonymous,
         inactive_file_bytes: usage.cache,
@@ -128,7 +131,14 @@ pub(super) fn counters(node: &Node, target: &Target) -> GetContainerCountersResp
         pids: usage.pids,
         pids_limit: usage.pids_limit,
         interfaces: interfaces
-            .map(|one| (one.name, io(one.received_bytes, one.sent_bytes)))
+            .map(|one| {
+                let counters = IoCounters {
+                    input_packets: Some(one.received_packets),
+                    output_packets: Some(one.sent_packets),
+                    ..io(one.received_bytes, one.sent_bytes)
+                };
+                (one.name, counters)
+            })
             .collect(),
         devices: devices.map(|one| (one.device.clone(), io(one.read, one.written))).collect(),
     }

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
+use shoal_proto::v1::PacketCounters;
 
 use crate::host::read_lossy;
 
@@ -18,6 +19,8 @@ pub struct Interface {
     pub name: String,
     pub received_bytes: u64,
     pub sent_bytes: u64,
+    pub received_packets: PacketCounters,
+    pub sent_packets: PacketCounters,
 }
 
 /// Counters and capacity of the host.
@@ -124,12 +127,19 @@ fn parse_cpu(stat: &str) -> (u32, f64) {
 }
 
 fn parse_interfaces(text: &str) -> Vec<Interface> {
+    let packets = |counts: &str, first: usize| PacketCounters {
+        transferred: column(counts, first),
+        errors: column(counts, first + 1),
+        dropped: column(counts, first + 2),
+    };
     let rows = text.lines().filter_map(|line| line.trim_start().split_once(':'));
     rows.filter(|(name, _)| *name != "lo")
         .map(|(name, counts)| Interface {
             name: name.to_owned(),
             received_bytes: column(counts, 0),
             sent_bytes: column(counts, 8),
+            received_packets: packets(counts, 1),
+            sent_packets: packets(counts, 9),
         })
         .collect()
 }

@@ -9,6 +9,7 @@ use shoal_proto::spec::selinux;
 use shoal_proto::v1::{self, LogDriver, MountType};
 
 use super::{Reference, ReferenceKind, ports};
+use crate::api_json::is_empty;
 use crate::mapping::field::{Field, Settings, field, store, value};
 use crate::mapping::mount::{self, Mount};
 use crate::mapping::{list, optional, read_oom_score, read_ulimits};
@@ -19,6 +20,25 @@ use crate::{Value, object};
 /// Maximum `Count` of a device request.
 const MAX_GPUS: i64 = 64;
 const DEFAULT_SHM_BYTES: i64 = 64 << 20;
+
+/// The paths that Docker and Shoal hide from a container by default.
+pub(crate) const MASKED_PATHS: [&str; 12] = [
+    "/proc/asound",
+    "/proc/acpi",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/timer_list",
+    "/proc/timer_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/sys/firmware",
+    "/sys/devices/virtual/powercap",
+];
+/// The paths that Docker and Shoal make read-only by default.
+pub(crate) const READONLY_PATHS: [&str; 5] =
+    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 pub(super) const FIELDS: &[Field] = &[
     Field::new("Binds", show_binds, read_binds).repeated(),
@@ -91,6 +111,7 @@ pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()
     }
     match (pending.masked_paths.as_deref(), pending.readonly_paths.as_deref()) {
         (None, None) => {}
+        (Some(masked), Some(readonly)) if masked == MASKED_PATHS && readonly == READONLY_PATHS => {}
         (Some([]), Some([])) => spec.security.push("systempaths=unconfined".to_owned()),
         _ => {
             return Err(RequestError::unsupported(
@@ -100,6 +121,16 @@ pub(super) fn finish(Settings { spec, pending, .. }: &mut Settings) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Copies the unset fields for which dockerd shows whether the request had null or an empty value.
+pub(super) fn empty_fields(request: &Json) -> Json {
+    let lists = "CapAdd CapDrop DeviceCgroupRules Devices Dns DnsOptions DnsSearch ExtraHosts \
+        GroupAdd PortBindings Ulimits";
+    let sent = |name: &'static str| (name, crate::request::field(request, name));
+    let lists = lists.split(' ').map(sent).filter(|(_, value)| !value.is_string());
+    let all = lists.chain(Some(sent("Init")).filter(|(_, value)| value.is_boolean()));
+    all.filter(|(_, value)| is_empty(value)).map(|(name, value)| (name, value.clone())).collect()
 }
 
 fn or(text: &str, fallback: &str) -> Value {

@@ -88,22 +88,22 @@ impl NetworkingConfig {
     }
 }
 
-impl Endpoint {
-    /// Returns whether the MAC address is the one that Shoal derived from the previous IP address.
-    fn has_derived_mac(&self) -> bool {
-        self.ip_address.parse::<Ipv4Addr>().is_ok_and(|address| {
-            let [a, b, c, d] = address.octets();
-            self.mac_address == format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
-        })
-    }
+/// Returns whether `mac` is the MAC address that Shoal derives from the IPv4 `address`.
+pub(crate) fn is_derived_mac(mac: &str, address: &str) -> bool {
+    address.parse::<Ipv4Addr>().is_ok_and(|address| {
+        let [a, b, c, d] = address.octets();
+        mac == format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+    })
+}
 
+impl Endpoint {
     /// Converts the settings for the network with the name `network`.
     ///
     /// # Errors
     /// Fails if the value of a driver option is invalid.
     pub fn into_proto(mut self, network: String) -> Result<ContainerNetwork> {
         // The next container to get the previous IP address would have the same MAC address.
-        if self.has_derived_mac() {
+        if is_derived_mac(&self.mac_address, &self.ip_address) {
             self.mac_address.clear();
         }
         let mut interface = InterfaceSpec {

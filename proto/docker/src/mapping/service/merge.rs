@@ -50,7 +50,7 @@ pub fn apply(
     mut new: ServiceSpec,
     version: ApiVersion,
 ) -> Result<ServiceSpec> {
-    let mut seen = super::show(current).to_json();
+    let mut seen = crate::api_json::service_spec(current);
     for (path, _) in LATER_FIELDS.into_iter().filter(|(_, added)| version < *added) {
         clear(&mut seen["TaskTemplate"]["ContainerSpec"], path);
     }
@@ -60,6 +60,10 @@ pub fn apply(
     }
     let mut merged = current.clone();
     merged.merge(&base, &new);
+    // A client that sets the default policy expects to read it back.
+    if new.task().restart.is_some() {
+        merged.task.get_or_insert_default().restart.get_or_insert_default();
+    }
     if base.ports != new.ports {
         merged.ports = merge_ports(&current.ports, &new.ports);
     }
@@ -87,10 +91,9 @@ fn keep_same_image(base: &TaskSpec, new: &mut TaskSpec) {
     } else if before.split('@').next() != Some(&*after) {
         return;
     }
-    if let Some((old, placement)) = base.placement.as_ref().zip(new.placement.as_mut())
-        && (old.platforms.is_empty() || placement.platforms.is_empty())
-    {
-        placement.platforms.clone_from(&old.platforms);
+    let (old, placement) = (base.placement(), new.placement());
+    if old.platforms.is_empty() != placement.platforms.is_empty() {
+        new.placement.get_or_insert_default().platforms.clone_from(&old.platforms);
     }
 }
 

@@ -14,9 +14,9 @@ use crate::{Value, object};
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct TaskSpec {
     container_spec: Json,
-    resources: Requirements,
-    restart_policy: RestartPolicy,
-    placement: Placement,
+    resources: Option<Requirements>,
+    restart_policy: Option<RestartPolicy>,
+    placement: Option<Placement>,
     networks: Vec<Attachment>,
     log_driver: Option<Driver>,
     force_update: u64,
@@ -33,8 +33,8 @@ pub(super) struct Attachment {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Requirements {
-    limits: Resources,
-    reservations: Resources,
+    limits: Option<Resources>,
+    reservations: Option<Resources>,
 }
 
 #[derive(Default, Deserialize)]
@@ -102,9 +102,17 @@ pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result
         return Err(RequestError::unsupported("TaskTemplate.Runtime", "run a container instead"));
     }
     let mut container = container::read(&task.container_spec)?;
-    let Resources { nano_cpus, memory_bytes, pids, .. } = task.resources.limits;
-    container.limits =
-        Some(v1::ContainerLimits { nano_cpus, memory_bytes, pids, ..Default::default() });
+    let (limits, reservations) = match task.resources {
+        None => (None, None),
+        // Empty limits record that the section exists, because its sender expects to get it back.
+        Some(Requirements { limits: None, reservations: None }) => {
+            (Some(Resources::default()), None)
+        }
+        Some(Requirements { limits, reservations }) => (limits, reservations),
+    };
+    container.limits = limits.map(|Resources { nano_cpus, memory_bytes, pids, .. }| {
+        v1::ContainerLimits { nano_cpus, memory_bytes, pids, ..Default::default() }
+    });
     container.log = task.log_driver.map(|Driver { name, options }| v1::LogDriver { name, options });
     let mut networks = Vec::new();
     let attached = if task.networks.is_empty() { fallback_networks } else { task.networks };
@@ -118,15 +126,21 @@ pub(super) fn read(task: TaskSpec, fallback_networks: Vec<Attachment>) -> Result
             }),
         }
     }
-    let Resources { nano_cpus, memory_bytes, generic_resources, .. } = task.resources.reservations;
+    let has_reservations = reservations.is_some();
+    let Resources { nano_cpus, memory_bytes, generic_resources, .. } =
+        reservations.unwrap_or_default();
     let generic = generic_resources.into_iter().map(|one| one.discrete_resource_spec);
     let generic = generic.map(|one| v1::GenericReservation { kind: one.kind, count: one.value });
     Ok(v1::TaskSpec {
         container: Some(container),
-        reservations: Some(v1::Resources { nano_cpus, memory_bytes, pids: 0 }),
+        reservations: has_reservations.then_some(v1::Resources {
+            nano_cpus,
+            memory_bytes,
+            pids: 0,
+        }),
         generic_reservations: generic.collect(),
-        restart: Some(restart_policy(&task.restart_policy)?),
-        placement: Some(placement(task.placement)),
+        restart: task.restart_policy.as_ref().map(restart_policy).transpose()?,
+        placement: task.placement.map(placement),
         networks,
         force_update: task.force_update,
         ..Default::default()

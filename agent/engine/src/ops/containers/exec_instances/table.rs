@@ -80,6 +80,20 @@ impl ExecInstances {
         }));
     }
 
+    /// Returns the IDs of a container's instances that are running or can still be started.
+    pub(crate) fn unfinished(&self, container: &str) -> Vec<String> {
+        let instances = self.0.lock();
+        let own = instances
+            .iter()
+            .filter(|one| one.config.exec.iter().any(|exec| exec.container == container));
+        let unfinished = own.filter(|one| match *one.state() {
+            State::Created { at } => at.elapsed() < IDLE_TIMEOUT,
+            State::Running { .. } => true,
+            State::Exited { .. } => false,
+        });
+        unfinished.map(|one| one.id.clone()).collect()
+    }
+
     pub(super) fn get(&self, id: &str) -> Result<Arc<ExecInstance>, OpError> {
         let instances = self.0.lock();
         let found = instances.iter().find(|instance| instance.id == id);

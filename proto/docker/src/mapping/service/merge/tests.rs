@@ -3,6 +3,7 @@ use shoal_proto::v1::service_mode::Mode;
 use shoal_proto::v1::{HttpRoute, PayloadKind, ReplicatedMode, Semantics, ServiceMode};
 
 use super::*;
+use crate::api_json::service_spec;
 use crate::mapping::service;
 use crate::request::RequestError;
 
@@ -68,7 +69,7 @@ fn native() -> ServiceSpec {
 }
 
 fn edited(version: ApiVersion, edit: impl FnOnce(&mut Value)) -> ServiceSpec {
-    let mut json = service::show(&native()).to_json();
+    let mut json = service_spec(&native());
     edit(&mut json);
     apply(&native(), service::parse(&json).unwrap(), version).unwrap()
 }
@@ -87,6 +88,16 @@ fn normalization_by_the_client_changes_nothing() {
         }
     });
     assert_eq!(merged, native());
+}
+
+#[test]
+fn explicit_defaults_can_be_read_back() {
+    let shown = service_spec(&edited(LATEST, |json| {
+        json["UpdateConfig"] = json!({ "Parallelism": 1, "Monitor": 5_000_000_000_u64 });
+        json["TaskTemplate"]["RestartPolicy"] = json!({ "Condition": "any" });
+    }));
+    assert_eq!(shown["UpdateConfig"]["Monitor"], 5_000_000_000_u64);
+    assert_eq!(shown["TaskTemplate"]["RestartPolicy"]["Condition"], "any");
 }
 
 #[test]
