@@ -17142,6 +17142,9 @@ pub struct AllocatedAddress {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
+    /// MAC address of the interface. Set only by GetNodeNetwork.
+    #[prost(string, tag = "80")]
+    pub mac_address: ::prost::alloc::string::String,
 }
 impl ::prost::Name for AllocatedAddress {
     const NAME: &'static str = "AllocatedAddress";
@@ -22411,6 +22414,12 @@ pub struct InspectContainerResponse {
     pub health_results: ::prost::alloc::vec::Vec<HealthResult>,
     #[prost(uint32, tag = "14")]
     pub failing_streak: u32,
+    /// IDs of the exec instances that have not exited.
+    #[prost(string, repeated, tag = "80")]
+    pub exec_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Host directory with the container's `hostname`, `hosts` and `resolv.conf`, if it exists.
+    #[prost(string, tag = "81")]
+    pub etc_dir: ::prost::alloc::string::String,
 }
 impl ::prost::Name for InspectContainerResponse {
     const NAME: &'static str = "InspectContainerResponse";
@@ -23013,6 +23022,12 @@ pub struct GetContainerCountersResponse {
         ::prost::alloc::string::String,
         IoCounters,
     >,
+    /// Time for which the CPU quota held the container back.
+    #[prost(uint64, tag = "80")]
+    pub throttled_nanos: u64,
+    /// File cache, both active and inactive.
+    #[prost(uint64, tag = "81")]
+    pub file_bytes: u64,
 }
 impl ::prost::Name for GetContainerCountersResponse {
     const NAME: &'static str = "GetContainerCountersResponse";
@@ -23033,6 +23048,12 @@ pub struct IoCounters {
     /// Bytes sent or written.
     #[prost(uint64, tag = "2")]
     pub output_bytes: u64,
+    /// Packets received. Network interfaces only.
+    #[prost(message, optional, tag = "80")]
+    pub input_packets: ::core::option::Option<PacketCounters>,
+    /// Packets sent. Network interfaces only.
+    #[prost(message, optional, tag = "81")]
+    pub output_packets: ::core::option::Option<PacketCounters>,
 }
 impl ::prost::Name for IoCounters {
     const NAME: &'static str = "IoCounters";
@@ -23042,6 +23063,29 @@ impl ::prost::Name for IoCounters {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.IoCounters".into()
+    }
+}
+/// Packets of a network interface in one direction.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PacketCounters {
+    /// Packets that were transferred.
+    #[prost(uint64, tag = "1")]
+    pub transferred: u64,
+    /// Packets with errors.
+    #[prost(uint64, tag = "2")]
+    pub errors: u64,
+    /// Packets that were dropped.
+    #[prost(uint64, tag = "3")]
+    pub dropped: u64,
+}
+impl ::prost::Name for PacketCounters {
+    const NAME: &'static str = "PacketCounters";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.PacketCounters".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.PacketCounters".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
