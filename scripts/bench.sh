@@ -18,6 +18,7 @@ cluster/pulls Images
 host/builds Builds
 config Compose files
 host/docker-api Docker API
+host/docker-build Builds with the Docker CLI
 network/traffic Container network
 network/encryption Container network
 network/published Published ports

@@ -40,21 +40,17 @@ pub(crate) enum ClientContext {
     Directory { session: Session, name: String, key: String },
     /// An archive from the build's session. It can be read once.
     Upload { url: String },
-    /// An archive from elsewhere. It can be read once.
-    Archive(Arc<Mutex<Option<Chunks>>>),
+    /// An archive in the body of `POST /build`. It can be read once.
+    Body(Arc<Mutex<Option<BoxStream<'static, Vec<u8>>>>>),
 }
 
 impl ClientContext {
-    pub(crate) fn archive(chunks: Chunks) -> Self {
-        Self::Archive(Arc::new(Mutex::new(Some(chunks))))
-    }
-
     fn to_native(&self) -> BuildContext {
         let source = match self {
             Self::Directory { session, name, key } => {
                 Source::Listed(format!("{name} of {} {key}", session.shared_key))
             }
-            Self::Upload { .. } | Self::Archive(_) => Source::Sent(true),
+            Self::Upload { .. } | Self::Body(_) => Source::Sent(true),
         };
         BuildContext { source: Some(source) }
     }
@@ -128,9 +124,7 @@ impl Build {
             let chunks = match context {
                 ClientContext::Directory { .. } => continue,
                 ClientContext::Upload { url } => pull(&session, url)?,
-                ClientContext::Archive(chunks) => chunks.lock().take().ok_or_else(|| {
-                    Status::failed_precondition("an uploaded context can be read only once")
-                })?,
+                ClientContext::Body(body) => read_body(body.lock().take())?,
             };
             tasks.spawn(upload(chunks, name.clone(), inputs.clone()));
         }
@@ -270,6 +264,11 @@ fn pull(session: &Session, url: &str) -> Result<Chunks, Status> {
     let path = &url[url.rfind('/').unwrap_or(0)..];
     let call: Call<BytesMessage> = session.call(PULL_UPLOAD, metadata("urlpath", path)?);
     Ok(call.responses.map_ok(|message| message.data).boxed())
+}
+
+fn read_body(body: Option<BoxStream<'static, Vec<u8>>>) -> Result<Chunks, Status> {
+    let body = body.ok_or_else(|| Status::failed_precondition("the context was already read"))?;
+    Ok(body.map(|data| Ok(Bytes::from(data))).boxed())
 }
 
 async fn upload(mut chunks: Chunks, name: String, inputs: BuildInputs) -> Result<(), Status> {

@@ -56,14 +56,6 @@ impl<S, R> Call<S, R> {
 }
 
 impl Session {
-    /// Returns a session without any service, for a client that opened none.
-    pub(crate) fn absent() -> Self {
-        let transport = Transport::from_fn(|_| async {
-            Err(Status::unimplemented("the build has no session"))
-        });
-        Self { transport, shared_key: String::new(), closed: CancellationToken::new() }
-    }
-
     /// Waits until the client has disconnected.
     pub(crate) async fn closed(&self) {
         self.closed.cancelled().await;
