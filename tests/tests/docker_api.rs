@@ -7,6 +7,8 @@ pub(crate) mod images;
 mod network_options;
 mod networks;
 mod python;
+mod recreate;
+mod scripts;
 mod socket_mount;
 pub(crate) mod stack_containers;
 mod streams;

@@ -207,7 +207,7 @@ fn failed_deploy_reports_cause_and_cleans_up() {
     for (service, expected) in [
         ("image: 127.0.0.1:9/none:1", "127.0.0.1:9"),
         ("image: shoal-hello\n    command: /nothing", "\"/nothing\": no such file"),
-        ("image: shoal-hello\n    user: nobody", "no user \"nobody\""),
+        ("image: shoal-hello\n    user: nobody", "unable to find user \"nobody\""),
         ("image: shoal-hello\n    command: /hello nonsense\n    restart: \"no\"", "exit code 2"),
         (
             "image: shoal-hello\n    ports: [\"8082:8080\"]",

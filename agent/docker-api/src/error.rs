@@ -78,6 +78,10 @@ impl From<Status> for ApiError {
             (ErrorReason::NameInUse, "network") => {
                 Self::conflict(format!("network with name {name} already exists"))
             }
+            (ErrorReason::NameInUse, "service" | "secret" | "config") => Self::conflict(format!(
+                "rpc error: code = AlreadyExists desc = name conflicts with an existing object: {}",
+                status.message()
+            )),
             (ErrorReason::NotRunning, _) if !name.is_empty() => {
                 Self::conflict(format!("container {name} is not running"))
             }

@@ -6,6 +6,7 @@ mod nodes;
 mod payloads;
 mod service_writes;
 mod services;
+mod settings;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::request::Query;
 type Labels = BTreeMap<String, String>;
 
 pub(crate) fn routes() -> Router<Api> {
-    cluster::routes()
+    settings::routes()
         .route("/nodes", get(nodes::list))
         .route("/nodes/{id}", get(nodes::inspect).delete(nodes::remove))
         .route("/nodes/{id}/update", post(nodes::update))

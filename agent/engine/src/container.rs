@@ -33,8 +33,8 @@ pub(crate) use commit::configuration as committed;
 pub(crate) use limits::apply_limits;
 pub(crate) use mount_sources::{check_symlinks, origins, trusted_path};
 pub(crate) use mounts::{
-    clean, create_bind_source, create_volumes, effective_mounts, has_writable_storage,
-    prepare_volumes, rootfs, stopped_files, volume,
+    clean, create_bind_source, create_volumes, docker_data_hint, effective_mounts,
+    has_writable_storage, prepare_volumes, rootfs, stopped_files, volume,
 };
 pub(crate) use namespaces::{UnknownMode, namespaces};
 pub(crate) use remove::remove_layer;

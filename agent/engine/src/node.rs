@@ -52,7 +52,7 @@ use crate::volume::local_copies::LocalCopies;
 pub(crate) use assignments::Assigned;
 pub(crate) use cluster_view::ClusterView;
 pub use docker_sockets::DockerSockets;
-pub(crate) use events::EventLog;
+pub(crate) use events::{EventLog, is_ownership_label};
 pub(crate) use health_results::HealthResults;
 pub(crate) use ingress_drain::IngressDrain;
 pub use leader_client::LeaderClient;
@@ -211,6 +211,17 @@ impl Node {
     /// (CVE-2020-8557).
     pub(crate) fn files_dir(&self, task: &str) -> PathBuf {
         self.data_dir.join("files").join(task)
+    }
+
+    /// Returns the directory of a container's hostname, hosts and resolv.conf. Its path ends as in
+    /// Docker, because programs find their container's ID by that pattern in /proc/self/mountinfo.
+    pub(crate) fn etc_dir(&self, id: &str) -> PathBuf {
+        let files = self.files_dir(id);
+        // A container that Shoal 0.1 started has these files mounted until it exits.
+        if files.join("hostname").exists() {
+            return files;
+        }
+        files.join("containers").join(shoal_proto::docker_id(id))
     }
 
     /// Returns the directory of a task's writable copies of project files. It is kept as long as

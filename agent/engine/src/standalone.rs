@@ -17,6 +17,7 @@ mod persist;
 mod remove;
 mod secrets_configs;
 mod start;
+mod static_addresses;
 mod stop;
 mod store;
 mod supervisor;
@@ -48,6 +49,9 @@ pub enum StandaloneError {
     /// No container has this name or ID.
     #[error("no such container: {0}")]
     Missing(String),
+    /// No network has this name or ID.
+    #[error("no such network: {0}")]
+    NetworkNotFound(String),
     /// The image is not on this node.
     #[error("{message}")]
     ImageNotFound {
@@ -247,6 +251,10 @@ impl StandaloneContainers {
             store.abandon_pending_starts()?;
         }
         let loaded = store.load()?;
+        for record in &loaded.records {
+            let image = serde_json::from_str(&record.image_config).unwrap_or_default();
+            node.events.set_image_labels(&record.id, &image);
+        }
         let list = loaded.records.into_iter();
         let list = list.map(|record| (record.id.clone(), StandaloneContainer::new(record, false)));
         let list: BTreeMap<String, Arc<StandaloneContainer>> = list.collect();

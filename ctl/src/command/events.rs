@@ -132,6 +132,9 @@ async fn follow(
             match entries.message().await {
                 Ok(Some(entry)) => {
                     (request.after, last_time) = (entry.number, entry.time);
+                    if shoal_docker::event::is_local_image_removal(&entry) {
+                        continue;
+                    }
                     // The printer has failed and reports its own error.
                     if sender.send(entry).await.is_err() {
                         return Ok(());

@@ -8,7 +8,7 @@ use shoal_proto::v1::HistoryEntry;
 use crate::filter::{Filter, FilterError, passes_filters};
 use crate::{Value, object};
 
-const KEYS: [&str; 17] = [
+const KEYS: [&str; 19] = [
     "type",
     "event",
     "container",
@@ -23,6 +23,8 @@ const KEYS: [&str; 17] = [
     "network",
     "secret",
     "config",
+    "daemon",
+    "plugin",
     "by",
     "from",
     "address",
@@ -51,10 +53,18 @@ fn attribute<'a>(entry: &'a HistoryEntry, name: &str) -> &'a str {
     found.map_or("", |attribute| &attribute.value)
 }
 
+/// Returns whether this is a node's event of an image removal, which the managers also report.
+pub fn is_local_image_removal(entry: &HistoryEntry) -> bool {
+    entry.kind == "image"
+        && matches!(entry.action.as_str(), "untag" | "delete")
+        && attribute(entry, "node").is_empty()
+}
+
 /// Returns Docker's event scope: `local` for node events and `swarm` for cluster events.
 pub fn scope(entry: &HistoryEntry) -> &'static str {
     // Nodes report the driver of their own volumes. Other volume events come from the managers.
-    let is_record = entry.kind == "volume" && attribute(entry, "driver").is_empty();
+    let is_record =
+        entry.kind == "volume" && entry.action != "prune" && attribute(entry, "driver").is_empty();
     let is_local_network = entry.kind == "network"
         && (attribute(entry, "type") == "bridge" || !attribute(entry, "container").is_empty());
     if is_local_network || LOCAL_TYPES.contains(&entry.kind.as_str()) && !is_record {
@@ -95,6 +105,7 @@ pub fn matches_filters(filters: &[Filter], entry: &HistoryEntry) -> bool {
                 // Service images have a digest after the tag.
                 let of = attribute(entry, "image").split('@').next().unwrap_or_default();
                 (entry.kind == "image" && is_match)
+                    || !of.is_empty() && image_name::repository(of) == *value
                     || image_name::with_default_tag(of) == image_name::with_default_tag(value)
             }
             "container" => entry.kind == "container" && is_match,

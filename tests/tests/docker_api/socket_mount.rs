@@ -52,7 +52,11 @@ fn mounted_sockets_keep_their_role_and_scope_across_agent_restarts() {
     let deployed =
         manager.expect_exit(0, &["stack", "deploy", "-f", &manager.file("app.yml", STACK), "app"]);
     assert!(deployed.stderr.contains("Traefik's Docker provider"), "{deployed:?}");
-    assert!(check_viewer(manager).must(&["service", "ls"]).contains("app_proxy"));
+    let viewer = check_viewer(manager);
+    assert!(viewer.must(&["service", "ls"]).contains("app_proxy"));
+    assert!(viewer.must(&["swarm", "join-token", "-q", "manager"]).starts_with("(hidden"));
+    viewer.must_fail(&["swarm", "join-token", "--rotate", "worker"], "permission denied");
+    assert_eq!(viewer.request("GET", "/swarm/unlockkey", "").0, 403);
 
     // Like testcontainers, mount the path in DOCKER_HOST.
     let socket = worker.docker_socket().display().to_string();

@@ -125,8 +125,11 @@ fn standalone_containers_connect_and_disconnect() {
     assert!(agent.must(&["exec", "c", "ip", "route"]).contains("default via"));
 
     for (args, words) in [
-        (vec!["network", "disconnect", "back", "c"], "container c is not on network back"),
-        (vec!["network", "connect", "app", "a"], "is already connected to network app"),
+        (
+            vec!["network", "disconnect", "back", "c"],
+            "container c is not connected to network back",
+        ),
+        (vec!["network", "connect", "app", "a"], "already exists in network app"),
         (vec!["network", "connect", "nothing", "a"], "no such network: nothing"),
         (vec!["network", "connect", "services", "a"], "is not attachable by standalone containers"),
         (vec!["network", "connect", "--ip", "10.44.0.9", "back", "a"], "is held by container b"),

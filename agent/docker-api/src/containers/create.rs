@@ -4,7 +4,7 @@ use axum::extract::State;
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_docker::mapping::container::CreateRequest;
-use shoal_proto::v1::{CreateContainerRequest, InspectContainerRequest};
+use shoal_proto::v1::{CreateContainerRequest, ErrorReason, InspectContainerRequest};
 use shoal_proto::{StatusExt as _, docker_id};
 use tonic::{Code, Status};
 
@@ -48,7 +48,9 @@ pub(super) async fn create(
 fn create_error(status: Status, image: &str) -> ApiError {
     match status.error_info() {
         Some(info) if info.kind == "image" => image_error(status, image),
-        _ if status.code() == Code::NotFound => ApiError::bad_request(ApiError::from(status)),
+        _ if status.code() == Code::NotFound || status.reason() == ErrorReason::NotFound => {
+            ApiError::bad_request(ApiError::from(status))
+        }
         _ => status.into(),
     }
 }

@@ -24,7 +24,12 @@ fn status(response: Response<ContainerResponse>) -> StatusCode {
 /// Spells system errors as Go does, because `docker run` derives its exit code from the message.
 fn start_error(status: Status) -> ApiError {
     let mut error = ApiError::from(status);
-    for phrase in ["No such file or directory", "Permission denied", "Is a directory"] {
+    for phrase in [
+        "No such file or directory",
+        "Permission denied",
+        "Is a directory",
+        "Address already in use",
+    ] {
         error.message = error.message.replace(phrase, &phrase.to_lowercase());
     }
     error

@@ -27,7 +27,9 @@ pub(super) async fn attach(
     let detach_keys = super::detach_keys(&query.string("detachKeys"))?;
     let (container, spec) = api.container(&name).await?;
     if container.state.unwrap_or_default().status() == v1::ContainerStatus::Paused {
-        return Err(ApiError::conflict(format!("container {name} is paused; unpause it first")));
+        return Err(ApiError::conflict(format!(
+            "container {name} is paused, unpause the container before attach"
+        )));
     }
     let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
     let stdin = (query.flag("stream") && query.flag("stdin") && spec.open_stdin).then(|| Stdin {

@@ -1,10 +1,7 @@
-//! The cluster as a swarm: `/swarm`, the `Swarm` object of `/info`, and cluster events.
+//! The cluster as a swarm: its description, the `Swarm` object of `/info`, and cluster events.
 
 use std::future::ready;
 
-use axum::Router;
-use axum::extract::State;
-use axum::routing::{any, get};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use serde_json::{Value, json};
@@ -20,36 +17,11 @@ use shoal_rpc::client::Client;
 use tonic::Status;
 
 use crate::Api;
-use crate::error::{ApiError, Result};
-use crate::response::Json;
 
 /// The kinds of cluster events that Docker has.
 const EVENT_KINDS: [&str; 5] = ["service", "node", "secret", "config", "network"];
 
-const UNSUPPORTED: [(&str, &str); 6] = [
-    ("/swarm/init", "this node is already part of a swarm; add nodes with `ctl node add`"),
-    ("/swarm/join", "run `ctl cluster join-token` on a manager and follow its instructions"),
-    ("/swarm/leave", "use `ctl node rm` on a manager"),
-    ("/swarm/update", "use `ctl cluster update`"),
-    ("/swarm/unlock", "use `ctl cluster unlock`"),
-    ("/swarm/unlockkey", "use `ctl cluster unlock-key`"),
-];
-
-pub(super) fn routes() -> Router<Api> {
-    let router = Router::new().route("/swarm", get(inspect));
-    UNSUPPORTED.into_iter().fold(router, |router, (path, alternative)| {
-        router.route(path, any(move || ready(ApiError::unsupported(path, alternative))))
-    })
-}
-
-/// Leaves the join tokens empty: Docker cannot use them, and each read would be an audit event.
-async fn inspect(State(mut api): State<Api>) -> Result<Json<Value>> {
-    let mut swarm = describe(&mut api.client).await?;
-    swarm["JoinTokens"] = json!({ "Worker": "", "Manager": "" });
-    Ok(Json(swarm))
-}
-
-async fn describe(client: &mut Client) -> Result<Value, Status> {
+pub(super) async fn describe(client: &mut Client) -> Result<Value, Status> {
     let cluster = client.control.get_cluster(GetClusterRequest {}).await?.into_inner();
     let spec = cluster.spec.unwrap_or_default();
     let created = rfc3339(&cluster.created_at.unwrap_or_default());

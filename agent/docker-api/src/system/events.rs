@@ -8,6 +8,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use shoal_docker::event;
 use shoal_proto::api::time::{system_time, timestamp};
+use shoal_proto::spec::image_name;
 use shoal_proto::v1::{HistoryEntry, WatchHistoryRequest};
 
 use crate::Api;
@@ -44,6 +45,11 @@ pub(super) async fn events(State(mut api): State<Api>, query: Query) -> Result<R
 }
 
 fn with_docker_ids(mut entry: HistoryEntry) -> HistoryEntry {
+    // Docker identifies the image of a transfer by its reference.
+    if entry.kind == "image" && matches!(entry.action.as_str(), "pull" | "push") {
+        entry.id = image_name::with_default_tag(&entry.name);
+        entry.name = image_name::repository(&entry.id);
+    }
     let container = match entry.kind.as_str() {
         "container" => Some(&mut entry.id),
         _ => entry
@@ -52,7 +58,7 @@ fn with_docker_ids(mut entry: HistoryEntry) -> HistoryEntry {
             .find(|one| one.name == "container")
             .map(|one| &mut one.value),
     };
-    if let Some(id) = container {
+    if let Some(id) = container.filter(|id| !id.is_empty()) {
         *id = shoal_proto::docker_id(id);
     }
     entry

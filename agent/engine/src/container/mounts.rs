@@ -51,7 +51,7 @@ pub(crate) fn effective_mounts(
     for mount in &spec.mounts {
         let target = target(&mount.target)?;
         if mounts.contains_key(&target) {
-            bail!("two mounts at {}", target.display());
+            bail!("Duplicate mount point: {}", target.display());
         }
         mounts.insert(target, mount.clone());
     }
@@ -128,8 +128,12 @@ pub(crate) async fn prepare_volumes(
         let volumes =
             all.iter().filter_map(|mount| Some((mount, volume(&node.volumes, &id, mount)?)));
         let volumes = volumes.map(|(mount, name)| {
-            let files = node.volumes.acquire(&name, mount, &holder);
-            Ok((mount, files?, name))
+            let existed = node.volumes.dir(&name).exists();
+            let files = node.volumes.acquire(&name, mount, &holder)?;
+            if !existed {
+                node.events.add_volume("create", &name, &[]);
+            }
+            Ok((mount, files, name))
         });
         let volumes = volumes.collect::<anyhow::Result<Vec<_>>>()?;
         let sources = MountSources::resolve(&node, &id, &all, &spec)?;
@@ -293,7 +297,13 @@ pub(super) fn prepare_sources<'a>(
             continue;
         }
         let source = MountSources::resolve(node, container, all, spec)?.find(mount)?;
-        let source = source.filter(|_| mount.create_host_path).ok_or_else(|| missing(mount))?;
+        let source =
+            source.filter(|_| mount.create_host_path).ok_or_else(|| {
+                match docker_data_hint(node, mount) {
+                    Some(hint) => anyhow!("{}; {hint}", missing(mount)),
+                    None => missing(mount),
+                }
+            })?;
         if looks_like_file(&mount.source) || looks_like_file(&mount.target) {
             bail!(
                 "{}; not creating a directory because the path looks like a file: create it with \
@@ -319,7 +329,23 @@ pub(crate) fn create_bind_source(
 }
 
 fn missing(mount: &Mount) -> anyhow::Error {
-    anyhow!("bind mount: {} does not exist on this node", mount.source)
+    anyhow!("bind source path does not exist: {}", mount.source)
+}
+
+/// Names the alternative to a bind mount of Docker's data directory, or returns `None` for any other
+/// mount.
+pub(crate) fn docker_data_hint(node: &Node, mount: &Mount) -> Option<String> {
+    let rest = Path::new(&mount.source).strip_prefix("/var/lib/docker").ok()?;
+    let (what, path) = match rest.iter().next().and_then(|first| first.to_str()) {
+        Some("volumes") => ("volumes", node.data_dir.join(rest)),
+        Some("containers") => ("logs, in its own format,", node.data_dir.join("logs")),
+        _ => ("its data", node.data_dir.clone()),
+    };
+    Some(format!(
+        "{} belongs to Docker, and Shoal keeps {what} in {}",
+        mount.source,
+        path.display()
+    ))
 }
 
 /// Converts the mounts in `requested` to OCI mounts.
@@ -480,7 +506,7 @@ mod tests {
             mounts: vec![mount("a", "/x"), mount("b", "/y/../x")],
             ..ContainerSpec::default()
         };
-        assert_eq!(shown(&twice, &[]).unwrap_err().to_string(), "two mounts at /x");
+        assert_eq!(shown(&twice, &[]).unwrap_err().to_string(), "Duplicate mount point: /x");
         assert!(shown(&ContainerSpec::default(), &["data"]).is_err());
         assert!(shown(&ContainerSpec::default(), &["/a\0b"]).is_err());
         assert!(shown(&ContainerSpec::default(), &[&"/a".repeat(2048)]).is_err());

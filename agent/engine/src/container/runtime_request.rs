@@ -178,7 +178,7 @@ pub(crate) fn build(
     // /etc/hosts.
     let shared = match &sandbox.namespaces.network {
         Namespace::Container(other) if spec.hostname.is_empty() => {
-            etc_files::hostname(&node.files_dir(other))
+            etc_files::hostname(&node.etc_dir(other))
         }
         _ => None,
     };
@@ -424,13 +424,13 @@ fn network_files(node: &Node, wanted: &CreateParams<'_>) -> anyhow::Result<Vec<O
     };
     if let Namespace::Container(other) = &sandbox.namespaces.network {
         // Containers that share a network also share these files.
-        let (own, other_dir) = (node.files_dir(id), node.files_dir(other));
+        let (own, other_dir) = (node.etc_dir(id), node.etc_dir(other));
         let files = etc_files::share(&other_dir, &own).map_err(|error| {
             anyhow!("cannot share the /etc files of container {other}: {error}")
         })?;
         return files.into_iter().map(|(path, target)| bind(&path, target)).collect();
     }
-    let dir = node.files_dir(id);
+    let dir = node.etc_dir(id);
     let names = etc_config(spec, sandbox);
     let files = etc_files::write(&dir, &names)
         .map_err(|error| anyhow!("cannot write {}: {error}", dir.display()))?;
@@ -460,7 +460,7 @@ pub(crate) fn update_etc_files(
     now: &Sandbox,
 ) -> std::io::Result<()> {
     let (before, now) = (etc_config(spec, before), etc_config(spec, now));
-    etc_files::update(&node.files_dir(id), &before, &now)
+    etc_files::update(&node.etc_dir(id), &before, &now)
 }
 
 /// Returns the container's capabilities as a bit mask.

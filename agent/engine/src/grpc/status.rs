@@ -74,6 +74,9 @@ fn container(error: &StandaloneError, message: String) -> Status {
         StandaloneError::Missing(name) => {
             Status::not_found(message).with_object(NotFound, "container", name)
         }
+        StandaloneError::NetworkNotFound(name) => {
+            Status::invalid_argument(message).with_object(NotFound, "network", name)
+        }
         StandaloneError::ImageNotFound { name, .. } => {
             Status::unknown(message).with_object(NotFound, "image", name)
         }

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use oci_spec::image::ImageConfiguration;
 use parking_lot::Mutex;
 use prost::Message as _;
 use shoal_proto::api::time::{system_time, timestamp};
@@ -17,6 +18,8 @@ use tokio_stream::Stream;
 const MAX_EVENTS: usize = 10_000;
 /// Maximum total size of the events, each of which repeats its container's labels.
 const MAX_BYTES: usize = 8 << 20;
+/// Maximum total size of the image labels in one event.
+const MAX_IMAGE_LABEL_BYTES: usize = 32 << 10;
 
 type Entries = Pin<Box<dyn Stream<Item = HistoryEntry> + Send>>;
 
@@ -31,9 +34,71 @@ pub(crate) struct EventLog {
     buffer: Mutex<Buffer>,
     /// Sequence number of the latest event.
     newest: watch::Sender<u64>,
+    /// The labels that each container inherits from its image, by container ID.
+    image_labels: Mutex<BTreeMap<String, Vec<(String, String)>>>,
+}
+
+/// Returns whether a label identifies a container's service or stack. Images must not be able to
+/// spoof these labels.
+pub(crate) fn is_ownership_label(label: &str) -> bool {
+    let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
+    families.iter().any(|family| label.starts_with(family))
+}
+
+/// Returns the labels of an image that become attributes of events. Oversized labels would displace
+/// the events of other containers.
+fn labels_of(image: &ImageConfiguration) -> Vec<(String, String)> {
+    let labels = image.config().iter().flat_map(|config| config.labels().iter().flatten());
+    let mut labels: Vec<_> = labels.filter(|(name, _)| !is_ownership_label(name)).collect();
+    labels.sort_by_key(|&(name, value)| (name.len() + value.len(), name));
+    let mut bytes = 0;
+    labels.retain(|(name, value)| {
+        bytes += name.len() + value.len();
+        bytes <= MAX_IMAGE_LABEL_BYTES
+    });
+    labels.into_iter().map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 impl EventLog {
+    /// Includes the labels of `image` in the later events of the container `id`.
+    pub(crate) fn set_image_labels(&self, id: &str, image: &ImageConfiguration) {
+        let labels = labels_of(image);
+        if !labels.is_empty() {
+            self.image_labels.lock().insert(id.to_owned(), labels);
+        }
+    }
+
+    /// Frees the labels of a removed container.
+    pub(crate) fn remove_image_labels(&self, id: &str) {
+        self.image_labels.lock().remove(id);
+    }
+
+    /// Records an event of the image with the given ID and name.
+    pub(crate) fn add_image(
+        &self,
+        action: &str,
+        image: (&str, &str),
+        config: Option<&ImageConfiguration>,
+    ) {
+        self.add("image", action, image, config.into_iter().flat_map(labels_of));
+    }
+
+    /// Records an event of a volume.
+    pub(crate) fn add_volume(&self, action: &str, name: &str, more: &[(&str, &str)]) {
+        let all = [("driver", "local")].into_iter().chain(more.iter().copied());
+        self.add(
+            "volume",
+            action,
+            (name, ""),
+            all.map(|(key, value)| (key.to_owned(), value.to_owned())),
+        );
+    }
+
+    /// Records that unused objects of a kind were removed.
+    pub(crate) fn add_prune(&self, kind: &str, freed_bytes: u64) {
+        self.add(kind, "prune", ("", ""), [("reclaimed".to_owned(), freed_bytes.to_string())]);
+    }
+
     /// Records a container event. As in Docker, the labels are included as attributes.
     pub(crate) fn add_container(
         &self,
@@ -43,6 +108,9 @@ impl EventLog {
         mut labels: BTreeMap<String, String>,
         more: &[(&str, String)],
     ) {
+        for (name, value) in self.image_labels.lock().get(container.0).into_iter().flatten() {
+            labels.entry(name.clone()).or_insert_with(|| value.clone());
+        }
         labels.insert("image".to_owned(), image.to_owned());
         labels.extend(more.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
         self.add("container", action, container, labels);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use shoal_proto::StatusExt as _;
 use shoal_proto::v1::dispatcher_client::DispatcherClient;
 use shoal_proto::v1::{SetContainerNetworksRequest, SetContainerNetworksResponse};
 use tokio::sync::watch;
@@ -19,6 +20,9 @@ pub(crate) enum LeaderError {
     /// The request is malformed or names an object that does not exist.
     #[error("{0}")]
     Invalid(String),
+    /// The request names a network that does not exist.
+    #[error("no such network: {0}")]
+    NetworkNotFound(String),
     /// The state of the cluster does not allow the request.
     #[error("{0}")]
     Conflict(String),
@@ -102,7 +106,11 @@ impl LeaderClient {
                 }
                 Ok(Err(status)) => {
                     let message = status.message().to_owned();
+                    let object = status.error_info().unwrap_or_default();
                     return Err(match status.code() {
+                        Code::NotFound if object.kind == "network" => {
+                            LeaderError::NetworkNotFound(object.name)
+                        }
                         Code::NotFound | Code::InvalidArgument => LeaderError::Invalid(message),
                         Code::FailedPrecondition | Code::AlreadyExists => {
                             LeaderError::Conflict(message)

@@ -145,6 +145,9 @@ impl ContainerOps {
         // A refused mount is reported when the container starts.
         let mut warnings = self.check_mounts(&container).unwrap_or_default();
         warnings.extend(port_warning(&config));
+        let mounts = config.spec().mounts.iter();
+        warnings
+            .extend(mounts.filter_map(|one| crate::container::docker_data_hint(self.node(), one)));
         warnings.extend(log_warnings(&config));
         warnings.extend(limit_warnings(&config));
         warnings.extend(self.standalone.lan_port_warning(&container).await);
@@ -165,6 +168,10 @@ impl ContainerOps {
         // The start repeats a refusal and records it in the container's state.
         let warnings = self.check_mounts(&container).unwrap_or_default();
         let unchanged = container.is_up();
+        if container.state().status() == v1::ContainerStatus::Paused {
+            let message = "cannot start a paused container, try unpause instead";
+            return Err(OpError::Conflict(message.to_owned()));
+        }
         match self.standalone.start(&container, None).await {
             Ok(_) => {
                 let response = self.persist_and_reply(&container).await?;
@@ -367,8 +374,14 @@ impl ContainerOps {
     ) -> Result<v1::ResizeContainerResponse, OpError> {
         let target = self.target(&request.container)?;
         let (_reader, mut writer) = self.node().runtime.attach(target.id(), false).await?;
-        let resize = streams::size(request.size.unwrap_or_default());
+        let size = request.size.unwrap_or_default();
+        let resize = streams::size(size);
         writer.send(&resize).await.map_err(|_| OpError::NotRunning)?;
+        self.standalone.emit_target_event(
+            &target,
+            "resize",
+            &[("height", size.rows.to_string()), ("width", size.columns.to_string())],
+        );
         Ok(v1::ResizeContainerResponse {})
     }
 
@@ -391,6 +404,7 @@ impl ContainerOps {
         if processes.is_empty() {
             return Err(OpError::NotRunning);
         }
+        self.standalone.emit_target_event(&target, "top", &[]);
         Ok(v1::TopContainerResponse { processes })
     }
 
@@ -433,6 +447,8 @@ impl ContainerOps {
         caller: Caller,
     ) -> Result<v1::CommitContainerResponse, OpError> {
         let target = self.target(&request.container)?;
+        let comment = ("comment", request.comment.clone());
+        let reference = ("imageRef", request.reference.clone());
         let id = match &target {
             // Prevent a concurrent start, stop or removal.
             Target::Standalone(container) => {
@@ -444,6 +460,11 @@ impl ContainerOps {
                 commit::commit(self.node(), &target, request, &caller).await?
             }
         };
+        self.standalone.emit_target_event(
+            &target,
+            "commit",
+            &[comment, ("imageID", id.clone()), reference],
+        );
         Ok(v1::CommitContainerResponse { id })
     }
 
@@ -452,7 +473,9 @@ impl ContainerOps {
         request: ContainerRequest,
     ) -> Result<OpStream<v1::TarChunk>, OpError> {
         let target = self.target(&request.container)?;
-        files::export(self.node(), &target).await
+        let archive = files::export(self.node(), &target).await?;
+        self.standalone.emit_target_event(&target, "export", &[]);
+        Ok(archive)
     }
 
     pub(crate) async fn copy_from_container(
@@ -461,7 +484,9 @@ impl ContainerOps {
         caller: Caller,
     ) -> Result<OpStream<v1::CopyFromContainerResponse>, OpError> {
         let target = self.target(&request.container)?;
-        files::copy_from(self.node(), &target, &request, &caller).await
+        let archive = files::copy_from(self.node(), &target, &request, &caller).await?;
+        self.standalone.emit_target_event(&target, "archive-path", &[]);
+        Ok(archive)
     }
 
     pub(crate) async fn stat_container_path(

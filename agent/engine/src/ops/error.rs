@@ -42,7 +42,7 @@ pub enum OpError {
     /// A service's task is not running. The message says how to replace it.
     #[error("{0}")]
     TaskNotRunning(String),
-    #[error("the container is paused; unpause it first")]
+    #[error("the container is paused, unpause the container before exec or attach")]
     Paused,
     #[error("the container's filesystem no longer exists")]
     RootfsGone,

@@ -24,7 +24,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{OpError, OpStream};
 use crate::Caller;
-use crate::node::EventLog;
 use crate::node::{Node, registry_auth};
 use crate::standalone::StandaloneContainers;
 use archive_input::ArchiveInput;
@@ -56,9 +55,11 @@ impl ImageOps {
     }
 }
 
-/// Records an image event. Delete and untag events are recorded by the managers, with their reason.
-fn record_event(history: &EventLog, action: &str, id: &str, name: &str) {
-    history.add("image", action, (id, name), []);
+/// Records an event of the image with the name or ID `image`.
+async fn record_event(node: &Node, action: &str, image: &str, name: &str) {
+    let found = node.images.resolve(image).await.ok().flatten();
+    let id = found.as_ref().map_or(image, |found| found.id.as_str());
+    node.events.add_image(action, (id, name), found.as_ref().map(|found| &found.config));
 }
 
 fn platform(platform: Option<v1::Platform>) -> Platform {
@@ -242,7 +243,7 @@ impl ImageOps {
             };
             let last = match result {
                 Ok(image) => {
-                    record_event(&history, "pull", image.id.as_str(), &name);
+                    history.add_image("pull", (image.id.as_str(), &name), Some(&image.config));
                     Ok(PullImageProgress { progress: Some(Progress::Done(summary(&image))) })
                 }
                 Err(error) => Err(error.into()),
@@ -260,7 +261,8 @@ impl ImageOps {
         use push_image_progress::Progress;
         self.check_push()?;
         let v1::PushImageRequest { reference, registry_auth, by_digest, reader } = request;
-        let reference = Reference::from_str(&reference)?;
+        let (node, name) = (self.node.clone(), reference);
+        let reference = Reference::from_str(&name)?;
         let credentials = self.node.registry_auth(registry_auth).for_reader(reader);
         let images = self.images.clone();
         let (sender, stream) = mpsc::channel(BACKLOG);
@@ -279,6 +281,7 @@ impl ImageOps {
             let last = match result {
                 Ok(digest) => {
                     let progress = Some(Progress::Done(digest.to_string()));
+                    record_event(&node, "push", &name, &name).await;
                     // The image may have been removed during the push.
                     let manifest_bytes = images.document_size(digest).await.unwrap_or(0);
                     Ok(PushImageProgress { progress, manifest_bytes })
@@ -332,7 +335,7 @@ impl ImageOps {
             () = caller.disconnected() => return Err(OpError::Cancelled("import canceled: the client disconnected".to_owned())),
         };
         let name = image.tags.first().map_or("", |name| name);
-        record_event(self.standalone.history(), "import", image.id.as_str(), name);
+        record_event(&self.node, "import", image.id.as_str(), name).await;
         Ok(v1::ImportImageResponse { image: Some(summary(&image)) })
     }
 
@@ -363,11 +366,21 @@ impl ImageOps {
         &self,
         request: v1::RemoveImageRequest,
     ) -> Result<v1::RemoveImageResponse, OpError> {
+        let id = self.images.id_of(&request.image).map(|id| id.to_string());
         let removed = manage::remove(&self.standalone, request).await?;
-        Ok(v1::RemoveImageResponse {
-            untagged: removed.untagged,
-            deleted: removed.deleted.iter().map(ToString::to_string).collect(),
-        })
+        let deleted: Vec<String> = removed.deleted.iter().map(ToString::to_string).collect();
+        self.record_removals(id.as_deref(), &removed.untagged, &deleted);
+        Ok(v1::RemoveImageResponse { untagged: removed.untagged, deleted })
+    }
+
+    /// Records the local events for removed tags and images. The managers record them too.
+    fn record_removals(&self, id: Option<&str>, untagged: &[String], deleted: &[String]) {
+        for name in untagged {
+            self.node.events.add_image("untag", (id.unwrap_or(name), name), None);
+        }
+        for id in deleted {
+            self.node.events.add_image("delete", (id, id), None);
+        }
     }
 
     pub(crate) async fn tag_image(
@@ -376,9 +389,7 @@ impl ImageOps {
     ) -> Result<v1::TagImageResponse, OpError> {
         let name = request.name.clone();
         manage::tag(&self.node, request).await?;
-        let image = self.images.resolve(&name).await.ok().flatten();
-        let id = image.map(|image| image.id.to_string()).unwrap_or_default();
-        record_event(self.standalone.history(), "tag", &id, &name);
+        record_event(&self.node, "tag", &name, &name).await;
         Ok(v1::TagImageResponse {})
     }
 
@@ -393,13 +404,21 @@ impl ImageOps {
         &self,
         request: v1::PruneImagesRequest,
     ) -> Result<v1::PruneImagesResponse, OpError> {
-        manage::prune(&self.node, request).await
+        let pruned = manage::prune(&self.node, request).await?;
+        self.record_removals(None, &pruned.untagged, &pruned.deleted);
+        self.node.events.add_prune("image", pruned.freed_bytes);
+        Ok(pruned)
     }
 
     pub(crate) fn save_images(
         &self,
         request: v1::SaveImagesRequest,
     ) -> Result<OpStream<v1::ImageArchive>, OpError> {
+        for name in &request.images {
+            if let Some(id) = self.images.id_of(name) {
+                self.node.events.add_image("save", (id.as_str(), name), None);
+            }
+        }
         Ok(manage::save(&self.node, request.images))
     }
 
@@ -412,7 +431,7 @@ impl ImageOps {
         let loaded = manage::load(&self.node, request, caller, process).await?;
         for image in &loaded.images {
             let name = image.names.first().map_or("", |name| name);
-            record_event(self.standalone.history(), "load", &image.id, name);
+            record_event(&self.node, "load", &image.id, name).await;
         }
         Ok(loaded)
     }

@@ -182,8 +182,7 @@ impl VolumeOps {
 }
 
 fn record_event(standalone: &StandaloneContainers, action: &str, name: &str) {
-    let driver = ("driver".to_owned(), "local".to_owned());
-    standalone.history().add("volume", action, (name, ""), [driver]);
+    standalone.history().add_volume(action, name, &[]);
 }
 
 fn to_proto(node: &Node, mut volume: Volume, users: &[VolumeUser]) -> v1::Volume {

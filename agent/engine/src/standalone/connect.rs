@@ -11,6 +11,7 @@ use crate::container;
 
 impl StandaloneContainers {
     /// Connects a container to another network. Takes effect immediately if it is running.
+    /// Otherwise, as in Docker, it replaces any earlier settings for that network.
     pub(crate) async fn connect(
         &self,
         container: &Arc<StandaloneContainer>,
@@ -19,28 +20,36 @@ impl StandaloneContainers {
         let _busy = container.lock_lifecycle().await;
         let mut config = container.record().config.unwrap_or_default();
         let mode = config.spec.get_or_insert_default().network_mode.clone();
+        if NamespaceMode::parse(&wanted.network).replaces_networks() {
+            return check_mode_unchanged(container, &wanted.network);
+        }
         if matches!(NamespaceMode::parse(&mode), NamespaceMode::Host | NamespaceMode::Container(_))
         {
-            return Err(StandaloneError::Conflict(format!(
-                "container {} uses --network {mode} and cannot be connected to other networks",
+            return Err(StandaloneError::Invalid(format!(
+                "container {} uses --network {mode} and cannot be connected to any other network",
                 container.name()
             )));
         }
-        let mut all = networks(&config);
-        if all.iter().any(|one| is_same(one, &wanted)) {
-            return Err(StandaloneError::Conflict(format!(
-                "container {} is already connected to network {}",
-                container.name(),
-                wanted.network
-            )));
+        let (before, mut all) = (container.record(), networks(&config));
+        match all.iter().position(|one| is_same(one, &wanted)) {
+            Some(_) if before.attached => {
+                return Err(StandaloneError::Conflict(format!(
+                    "endpoint with name {} already exists in network {}",
+                    container.name(),
+                    wanted.network
+                )));
+            }
+            Some(index) => all[index] = wanted,
+            None if !before.attached && wanted.network == config.primary_network => {
+                all.insert(0, wanted);
+            }
+            None => all.push(wanted),
         }
-        all.push(wanted);
         config.spec.get_or_insert_default().network_mode.clear();
         config.networks = all;
         check(&config)?;
-        let before = container.record();
         let mut after = ContainerRecord { config: Some(config), ..before.clone() };
-        after.networks = self.allocate_attachments(&after).await?;
+        after.networks = self.reserve_attachments(&after).await?;
         self.change(container, |record| copy_networks(record, &after));
         let rewired = self.rewire(container, &before).await;
         if rewired.is_err() {
@@ -63,6 +72,9 @@ impl StandaloneContainers {
         name: &str,
     ) -> Result<(), StandaloneError> {
         let _busy = standalone.lock_lifecycle().await;
+        if NamespaceMode::parse(name).replaces_networks() {
+            return check_mode_unchanged(standalone, name);
+        }
         let record = standalone.record();
         let mut config = record.config.clone().unwrap_or_default();
         let mut all = networks(&config);
@@ -78,8 +90,10 @@ impl StandaloneContainers {
         let before = all.len();
         all.retain(|one| !is_same(one, &requested) && by_id.as_ref() != Some(&one.network));
         if all.len() == before {
+            // Clients match on both of Docker's wordings.
+            let article = if record.attached { "" } else { "the " };
             return Err(StandaloneError::Conflict(format!(
-                "container {} is not on network {name}",
+                "container {} is not connected to {article}network {name}",
                 standalone.name()
             )));
         }
@@ -94,8 +108,11 @@ impl StandaloneContainers {
         after.networks = allocated.map(|(_, allocated)| allocated).collect();
         config.networks = all;
         after.config = Some(config);
-        // Change nothing unless a manager is reachable.
-        if let Err(error @ StandaloneError::Failed(_)) = self.allocate_attachments(&record).await {
+        // Remove no interface unless a manager is reachable.
+        if record.attached
+            && let Err(error @ StandaloneError::Failed(_)) =
+                self.allocate_attachments(&record).await
+        {
             return Err(error);
         }
         after.networks = self.release_attachments(standalone, &after).await?;
@@ -122,11 +139,21 @@ impl StandaloneContainers {
         };
         let cut = self.node().network.retain_interfaces(&record.id, stays).await;
         cut.map_err(|error| StandaloneError::Failed(error.to_string()))?;
-        self.allocate_attachments(&ContainerRecord {
+        self.reserve_attachments(&ContainerRecord {
             networks: container.record().networks,
             ..record.clone()
         })
         .await
+    }
+
+    /// Returns the ID of a configured network, if this node knows the network.
+    pub(crate) fn network_id(&self, wanted: &ContainerNetwork) -> Option<String> {
+        if is_local(wanted) {
+            return Some(shoal_network::Network::LOCAL_ID.to_owned());
+        }
+        let cluster = self.node().cluster.borrow();
+        let named = cluster.network_objects.iter().filter(|one| one.name() == wanted.network);
+        named.max_by_key(|one| one.is_local()).map(|one| one.id.clone())
     }
 
     fn name_of(&self, network: &str) -> Option<String> {
@@ -211,6 +238,23 @@ impl StandaloneContainers {
         let renewed = shoal_spawn::blocking(renew).await;
         renewed.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
+}
+
+/// Accepts a request to connect or disconnect the container's own network mode, which has no effect.
+/// Docker lists `host` and `none` as networks, so clients do that when they recreate a container.
+fn check_mode_unchanged(
+    container: &StandaloneContainer,
+    mode: &str,
+) -> Result<(), StandaloneError> {
+    let is_own = container.record().config().spec().network_mode == mode;
+    if is_own && (mode == "none" || !container.is_up()) {
+        return Ok(());
+    }
+    Err(StandaloneError::Invalid(format!(
+        "container cannot be disconnected from {mode} network or connected to {mode} network; \
+         recreate {} with another --network",
+        container.name()
+    )))
 }
 
 fn active(attachments: Vec<(ContainerNetwork, Option<Attachment>)>) -> Vec<Attachment> {

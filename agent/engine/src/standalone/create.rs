@@ -24,6 +24,10 @@ impl StandaloneContainers {
         caller: &Caller,
     ) -> Result<Arc<StandaloneContainer>, StandaloneError> {
         let mut config = request.config.unwrap_or_default();
+        // Clients send back the hostname that they inspected.
+        if self.inherited_hostname(config.spec()).as_ref() == Some(&config.spec().hostname) {
+            config.spec.get_or_insert_default().hostname.clear();
+        }
         let spec = config.spec.clone().unwrap_or_default();
         let image = tokio::select! {
             image = self.image(&config, &request.pull, request.platform, request.registry_auth) => image?,
@@ -82,7 +86,7 @@ impl StandaloneContainers {
             image_config,
             ..ContainerRecord::default()
         };
-        record.networks = self.allocate_attachments(&record).await?;
+        record.networks = self.reserve_attachments(&record).await?;
         // Mark it for removal until its volumes exist, so that a restarted agent cleans it up.
         if !container::effective_mounts(&spec, &image.config).is_ok_and(|all| all.is_empty()) {
             record.set_removal(Removal::WithVolumes);
@@ -97,6 +101,7 @@ impl StandaloneContainers {
             )));
         }
         let container = StandaloneContainer::new(record, true);
+        self.history().set_image_labels(&id, &image.config);
         // Only operations on this container wait while its volumes are populated.
         let busy = container.busy.lock().await;
         lock(&self.shared.list).insert(id.clone(), container.clone());
@@ -182,6 +187,10 @@ impl StandaloneContainers {
         let name = name::strip_slash(name);
         name::check(name).map_err(StandaloneError::Invalid)?;
         self.reject_task_name(name)?;
+        if container.name() == name {
+            let message = "cannot rename a container with the same name as its current name";
+            return Err(StandaloneError::Invalid(message.to_owned()));
+        }
         if let Some(other) = self.all().iter().find(|one| one.name() == name) {
             let message = format!("the name {name:?} is taken");
             return Err(StandaloneError::NameInUse {

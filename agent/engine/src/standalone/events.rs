@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Health};
+use shoal_proto::api::time::system_time;
+use shoal_proto::v1::{ContainerRecord, ContainerStateInfo, ContainerStatus, Health, Mount};
 
 use super::{StandaloneContainer, StandaloneContainers, Target, lock};
 use crate::node::EventLog;
-use crate::task;
+use crate::{container, task};
 
 impl StandaloneContainers {
     pub(crate) fn history(&self) -> &Arc<EventLog> {
@@ -41,8 +42,39 @@ impl StandaloneContainers {
     /// Records the events for a container's state change.
     pub(super) fn emit_state_events(&self, record: &ContainerRecord, before: &ContainerStateInfo) {
         for (action, more) in record.state.iter().flat_map(|after| changes(before, after)) {
+            if action == "start" {
+                self.emit_volume_events("mount", record);
+            }
             self.emit_record_event(record, &action, &more);
+            if action == "die" {
+                self.emit_volume_events("unmount", record);
+            }
         }
+    }
+
+    fn emit_volume_events(&self, action: &str, record: &ContainerRecord) {
+        for (name, mount) in self.mounted_volumes(record) {
+            let all = [
+                ("container", record.id.as_str()),
+                ("destination", mount.target.as_str()),
+                ("propagation", mount.propagation.as_str()),
+                ("read/write", if mount.read_only { "false" } else { "true" }),
+            ];
+            self.history().add_volume(
+                action,
+                &name,
+                if action == "mount" { &all[..] } else { &all[..1] },
+            );
+        }
+    }
+
+    /// Returns the name and the mount of each volume of a container.
+    pub(super) fn mounted_volumes(&self, record: &ContainerRecord) -> Vec<(String, Mount)> {
+        let image = serde_json::from_str(&record.image_config).unwrap_or_default();
+        let mounts =
+            container::effective_mounts(record.config().spec(), &image).unwrap_or_default();
+        let name = |mount: &Mount| container::volume(&self.node().volumes, &record.id, mount);
+        mounts.into_iter().filter_map(|mount| Some((name(&mount)?, mount))).collect()
     }
 
     /// Records an event for each network that `record` is attached to and `other` is not.
@@ -60,7 +92,15 @@ impl StandaloneContainers {
         let unchanged = other.map(networks).unwrap_or_default();
         for (id, name) in networks(record).iter().filter(|network| !unchanged.contains(network)) {
             let container = ("container".to_owned(), record.id.clone());
-            self.history().add("network", action, (id, name), [container]);
+            let cluster = self.node().cluster.borrow();
+            let spec = cluster
+                .network_objects
+                .iter()
+                .find(|one| one.id == *id)
+                .and_then(|one| one.spec.as_ref());
+            let driver =
+                ("type".to_owned(), spec.map_or("bridge", |spec| spec.driver()).to_owned());
+            self.history().add("network", action, (id, name), [container, driver]);
         }
     }
 }
@@ -74,7 +114,12 @@ fn changes(before: &ContainerStateInfo, after: &ContainerStateInfo) -> Vec<Chang
         (Running, Paused) => vec![plain("pause")],
         (Paused, Running) => vec![plain("unpause")],
         (Running | Paused, Exited | Restarting) => {
-            let died = ("die".to_owned(), vec![("exitCode", after.exit_code.to_string())]);
+            let mut died = ("die".to_owned(), vec![("exitCode", after.exit_code.to_string())]);
+            if let Some((start, end)) = after.started_at.zip(after.finished_at) {
+                let took =
+                    system_time(&end).duration_since(system_time(&start)).unwrap_or_default();
+                died.1.push(("execDuration", took.as_secs().to_string()));
+            }
             let killed = after.oom_killed.then(|| plain("oom"));
             killed.into_iter().chain([died]).collect()
         }

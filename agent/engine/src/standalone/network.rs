@@ -128,6 +128,20 @@ impl StandaloneContainers {
         }
     }
 
+    /// Returns the default hostname of a container that shares a namespace.
+    pub(crate) fn inherited_hostname(&self, spec: &ContainerSpec) -> Option<String> {
+        if spec.network_mode == "host" || spec.uts_mode == "host" {
+            return Some(crate::host::name());
+        }
+        let other = self.target(NamespaceMode::parse(&spec.network_mode).container()?).ok()?;
+        Some(match other {
+            super::Target::Standalone(one) => {
+                container::uts_name(&one.id, one.record().config().spec())
+            }
+            super::Target::Task(task) => container::uts_name(&task.id, task.spec().container()),
+        })
+    }
+
     /// Resolves a pinned reference to a container ID. Short service names are rejected because they
     /// could match any stack.
     fn pinned(&self, name: &str) -> Result<String, StandaloneError> {
@@ -172,7 +186,13 @@ impl StandaloneContainers {
         let holder = port_holder(container);
         let ports = node.ports.allocate(node, &container.id, &holder, &wanted, &before).await;
         let ports = ports.map_err(|error| {
-            StandaloneError::Failed(self.with_container_name(error).to_string())
+            StandaloneError::Failed(match self.with_container_name(error) {
+                // Docker clients retry with another port on this phrase.
+                error @ PortError::Published { .. } => {
+                    format!("port is already allocated: {error}")
+                }
+                error => error.to_string(),
+            })
         })?;
         // The caller saves the record before it creates the container.
         lock(&container.record).ports = ports;
@@ -252,12 +272,14 @@ impl StandaloneContainers {
             let config = record.config.unwrap_or_default();
             let spec = config.spec.unwrap_or_default();
             let hostname = container::hostname(&container.id, &spec);
+            let mut links = container::links(&spec);
+            links.extend(config.networks.iter().flat_map(network_attachment::links));
             local.containers.push(net::Container {
                 id: container.id.clone(),
                 names: network_attachment::names(&container.id, &config.name, hostname),
                 service: String::new(),
                 dns: etc_files::servers(&spec.dns),
-                links: container::links(&spec),
+                links,
                 attachments: attached.iter().map(attachment).collect(),
             });
             let address =

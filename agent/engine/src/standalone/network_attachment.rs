@@ -1,6 +1,6 @@
 //! Network attachments of standalone containers. Addresses on the node-local network are allocated
 //! locally for each run. Addresses on cluster networks are allocated by the managers for the
-//! container's lifetime.
+//! container's lifetime, except as described in `static_addresses.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -60,6 +60,15 @@ pub(super) fn cluster_networks(config: &ContainerConfig) -> Vec<ContainerNetwork
     networks(config).into_iter().filter(|network| !is_local(network)).collect()
 }
 
+/// Returns the alias and the target name of each link on a network.
+pub(super) fn links(network: &ContainerNetwork) -> impl Iterator<Item = (String, String)> {
+    let last = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
+    network.links.iter().map(move |link| {
+        let (name, alias) = link.split_once(':').unwrap_or((link.as_str(), link.as_str()));
+        (last(alias), last(name))
+    })
+}
+
 /// Parses an optional MAC address. `None` derives it from the IP address.
 fn mac(text: &str) -> Result<Option<[u8; 6]>, StandaloneError> {
     match text {
@@ -103,6 +112,11 @@ pub(super) fn check(config: &ContainerConfig) -> Result<(), StandaloneError> {
             return Err(StandaloneError::Invalid(format!(
                 "invalid network alias {alias:?}: expected a DNS name"
             )));
+        }
+        if links(one).any(|(alias, name)| alias.is_empty() || name.is_empty()) {
+            return Err(StandaloneError::Invalid(
+                "invalid link: expected CONTAINER[:ALIAS]".to_owned(),
+            ));
         }
         let name = if is_local(one) { LOCAL_NETWORK_NAMES[0] } else { one.network.as_str() };
         if !names.insert(name) {
@@ -167,6 +181,7 @@ impl StandaloneContainers {
             self.node().leader_client.set_container_networks(&wanted).await.map_err(|error| {
                 match error {
                     LeaderError::Invalid(message) => StandaloneError::Invalid(message),
+                    LeaderError::NetworkNotFound(name) => StandaloneError::NetworkNotFound(name),
                     LeaderError::Conflict(message) => StandaloneError::Conflict(message),
                     LeaderError::Failed(message) => {
                         StandaloneError::Failed(format!("cannot allocate an IP address: {message}"))
@@ -235,7 +250,7 @@ impl StandaloneContainers {
         if known && !record.networks.is_empty() {
             return Ok(());
         }
-        let networks = self.allocate_attachments(&record).await?;
+        let networks = self.claim_attachments(&record).await?;
         self.change(standalone, |record| record.networks = networks);
         Ok(())
     }

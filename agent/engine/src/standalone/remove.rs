@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use oci_spec::image::ImageConfiguration;
-use shoal_proto::v1::{ContainerRecord, Removal, SetContainerNetworksRequest};
+use shoal_proto::v1::{ContainerRecord, ContainerStatus, Removal, SetContainerNetworksRequest};
 
 use super::exit::ExitAction;
 use super::{StandaloneContainer, StandaloneContainers, StandaloneError, lock};
@@ -41,8 +41,14 @@ impl StandaloneContainers {
             return Ok(());
         }
         if container.is_up() && !force {
+            let state = match container.state().status() {
+                ContainerStatus::Paused => "paused and must be unpaused first",
+                ContainerStatus::Restarting => "restarting",
+                _ => "running",
+            };
             return Err(StandaloneError::Conflict(format!(
-                "container {} is running; stop it first, or remove it with --force",
+                "cannot remove container {:?}: container is {state}: stop the container before \
+                 removing or force remove",
                 container.name()
             )));
         }
@@ -68,7 +74,11 @@ impl StandaloneContainers {
             .await
             .map_err(|error| failed("cannot remove the container's files", error.to_string()))?;
         let volumes = container.record().removal() == Removal::WithVolumes;
+        let mounted = self.mounted_volumes(&record);
         crate::task::purge_files(node, &container.id, volumes).await;
+        for (name, _) in mounted.iter().filter(|(name, _)| !node.volumes.dir(name).exists()) {
+            node.events.add_volume("destroy", name, &[]);
+        }
         let record = {
             let mut is_deleted = lock(&container.is_deleted);
             *is_deleted = true;
@@ -86,6 +96,7 @@ impl StandaloneContainers {
         }
         lock(&self.shared.list).remove(&container.id);
         self.emit_event(container, "destroy", &[]);
+        node.events.remove_image_labels(&container.id);
         self.release_cluster_addresses(container).await;
         // Wake clients that are waiting for the removal.
         container.changed.send_modify(|count| *count += 1);

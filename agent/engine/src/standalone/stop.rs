@@ -226,6 +226,10 @@ impl StandaloneContainers {
             false => (ContainerStatus::Paused, ContainerStatus::Running),
         };
         let refused = || match paused {
+            true if container.state().status() == to => StandaloneError::Conflict(format!(
+                "container {} is already paused",
+                container.name()
+            )),
             true => StandaloneError::NotRunning(container.name()),
             false => {
                 StandaloneError::Conflict(format!("container {} is not paused", container.name()))

@@ -55,7 +55,8 @@ pub(crate) async fn release_run(node: &Node, task: &str) {
     let delete = run_blocking(task, "container", move || {
         let deleted = owned.runtime.delete(&id);
         owned.volumes.release(&id);
-        log_failure(&id, "files", discard_dir(&owned.files_dir(&id)));
+        let discard = || discard_dir(&owned.files_dir(&id));
+        log_failure(&id, "files", reclaim::dir(&owned.etc_dir(&id), discard));
         log_failure(&id, "secrets", remove_dir(&owned.payloads.task_dir(&id)));
         deleted
     });
@@ -75,6 +76,7 @@ pub(super) async fn purge(node: &Node, task: &str) {
     node.ports.release(task);
     log_failure(task, "status", node.statuses.remove(task));
     node.reports.remove(task);
+    node.events.remove_image_labels(task);
 }
 
 /// Releases a container's log and, if `volumes` is set, deletes the anonymous volumes that no other

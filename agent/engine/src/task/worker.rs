@@ -233,6 +233,7 @@ impl Worker {
             () = Self::until_shutdown(&mut desired) => return Err(TaskError::Shutdown),
         };
         tracing::debug!(image, image.id = %prepared.id, "image ready");
+        self.node.events.set_image_labels(&self.task.id, &prepared.config);
         Box::pin(self.until_mounted()).await?;
         // An update stops the old task as soon as this task is ready.
         self.status.mount_warning = container::check_mounts(&self.node, &self.task, &prepared)?;
@@ -430,6 +431,10 @@ impl Worker {
     /// Supervises the container until it exits, is shut down or becomes unhealthy.
     async fn supervise(&mut self, started_at: SystemTime) -> Result<StopReason, TaskError> {
         let image = container::image_of(&self.node, &self.task.id).await;
+        if let Some(image) = &image {
+            // A previous agent may have started the container.
+            self.node.events.set_image_labels(&self.task.id, &image.config);
+        }
         let image = image.as_ref().and_then(|image| image.health_check.as_ref());
         let check = health::Check::resolve(&self.spec(), image);
         let is_restart = self.status.manual_state() == ManualState::Restarting;

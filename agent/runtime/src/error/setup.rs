@@ -112,10 +112,10 @@ impl SetupError {
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
     /// No user has this name.
-    #[error("no user {:?} in the container's /etc/passwd", excerpt(.0))]
+    #[error("unable to find user {:?}: no matching entries in passwd file", excerpt(.0))]
     UnknownUser(String),
     /// No group has this name.
-    #[error("no group {:?} in the container's /etc/group", excerpt(.0))]
+    #[error("unable to find group {:?}: no matching entries in group file", excerpt(.0))]
     UnknownGroup(String),
     /// A user or group ID is too large.
     #[error("invalid ID {id} for user {user:?}: the maximum is {max}")]

@@ -279,6 +279,7 @@ pub(super) async fn copy_to(
     }
     passed.await??;
     ended?;
+    api.standalone.emit_target_event(&target, "extract-to-dir", &[]);
     Ok(target.id().to_owned())
 }
 

@@ -12,7 +12,7 @@ use shoal_proto::v1::{
 };
 
 use crate::directory_size;
-use crate::node::Node;
+use crate::node::{Node, is_ownership_label};
 use crate::standalone::{
     Attachment, StandaloneContainer, StandaloneContainers, shown_ports, unpublished_ports,
 };
@@ -144,10 +144,13 @@ fn summary(
     let config = record.config.clone().unwrap_or_default();
     let spec = config.spec.unwrap_or_default();
     let own = image.config().clone().unwrap_or_default();
+    let has_run = record.state.as_ref().is_some_and(|state| state.started_at.is_some());
     let attachments = standalone.current_attachments(record).into_iter();
     let endpoints = attachments.map(|(wanted, attachment)| match attachment {
         Some(attachment) => network_info(&attachment),
         None => ContainerNetworkInfo {
+            // Portainer disconnects a stopped container by this ID.
+            network_id: standalone.network_id(&wanted).filter(|_| has_run).unwrap_or_default(),
             name: wanted.network,
             mac_address: wanted.mac_address,
             aliases: wanted.aliases,
@@ -188,13 +191,6 @@ fn mode_endpoint(spec: &ContainerSpec) -> Option<ContainerNetworkInfo> {
 fn with_image_labels(image: &Config, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let of_image = image.labels().iter().flatten().filter(|(name, _)| !is_ownership_label(name));
     of_image.chain(own).map(|(name, value)| (name.clone(), value.clone())).collect()
-}
-
-/// Returns whether a label identifies a container's service or stack. Images must not be able to
-/// spoof these labels.
-fn is_ownership_label(label: &str) -> bool {
-    let families = ["com.docker.swarm.", "com.docker.stack.", "com.docker.compose."];
-    families.iter().any(|family| label.starts_with(family))
 }
 
 /// Returns whether a task appears in container listings. It appears once it is starting, unless it
@@ -282,7 +278,10 @@ pub(super) fn inspect_standalone(
 ) -> InspectContainerResponse {
     let node = standalone.node();
     let record = container.record();
-    let config = record.config.clone().unwrap_or_default();
+    let mut config = record.config.clone().unwrap_or_default();
+    if let Some(spec) = config.spec.as_mut().filter(|spec| spec.hostname.is_empty()) {
+        spec.hostname = standalone.inherited_hostname(spec).unwrap_or_default();
+    }
     let image = serde_json::from_str(&record.image_config).unwrap_or_default();
     let summary = summary(standalone, &record, &image);
     let mut networks = summary.endpoints.clone();

@@ -55,6 +55,13 @@ impl ContainerOps {
         let id = match created.await {
             Ok(created) => created.id,
             Err(LeaderError::Conflict(_)) => return Err(OpError::NetworkExists(name)),
+            // Clients such as kind retry with another subnet on this phrase.
+            Err(LeaderError::Invalid(message))
+                if request.spec.iter().any(|spec| self.overlaps(spec)) =>
+            {
+                let phrase = "Pool overlaps with other one on this address space";
+                return Err(OpError::Invalid(format!("{phrase}: {message}")));
+            }
             Err(LeaderError::Invalid(message)) => return Err(OpError::Invalid(message)),
             Err(error) => {
                 return Err(OpError::Failed(format!("cannot create network {name}: {error}")));
@@ -100,6 +107,18 @@ impl ContainerOps {
             [("type".into(), "bridge".into())],
         );
         Ok(v1::RemoveNodeNetworkResponse {})
+    }
+
+    /// Returns whether a requested subnet overlaps a network of this node.
+    fn overlaps(&self, spec: &NetworkSpec) -> bool {
+        let parse = |text: &String| text.parse::<ipnet::IpNet>().ok();
+        let wanted = [&spec.subnet, &spec.subnet6].map(parse);
+        let networks = self.node_networks();
+        let mut used =
+            networks.iter().flat_map(|one| [&one.subnet, &one.subnet6]).filter_map(parse);
+        used.any(|used| {
+            wanted.iter().flatten().any(|one| one.contains(&used) || used.contains(one))
+        })
     }
 
     fn find_network(&self, name: String) -> Result<Network, OpError> {

@@ -40,6 +40,7 @@ impl ContainerOps {
                 Err(error) => response.errors.push(error.to_string()),
             }
         }
+        self.node().events.add_prune("container", response.freed_bytes);
         response
     }
 }

@@ -45,6 +45,9 @@ impl VolumeOps {
                 Err(error) => response.errors.push(error.to_string()),
             }
         }
+        if !dry_run {
+            self.standalone.history().add_prune("volume", response.freed_bytes);
+        }
         Ok(response)
     }
 }
