@@ -38,14 +38,16 @@ impl StandaloneContainers {
             if reported.running == wanted.running && reported.names == wanted.names {
                 continue;
             }
-            // Keep the current attachments, because a configured network may have been removed with
-            // its stack.
-            wanted.networks = reported.networks.iter().map(attachment_spec).collect();
             // Skip containers with an operation in progress.
             let Ok(_busy) = container.busy.try_lock() else {
                 all_synced = false;
                 continue;
             };
+            // The managers' view may predate a connect or disconnect, so send the recorded
+            // attachments, except on networks that were removed with their stack.
+            let mut held = container.record().networks;
+            held.retain(|one| self.node().cluster.borrow().networks.contains_key(&one.network_id));
+            wanted.networks = held.iter().map(attachment_spec).collect();
             all_synced &= self.node().leader_client.set_container_networks(&wanted).await.is_ok();
         }
         let is_here = |id: &String| lock(&self.shared.list).contains_key(id);
