@@ -88,6 +88,14 @@ impl Project {
         names
     }
 
+    /// Returns the profiles that a service declares, whether or not they are active.
+    #[must_use]
+    pub fn profiles_of(&self, service: &str) -> Vec<String> {
+        let own = self.services().chain(&self.inactive).filter(|(key, _)| key.name == service);
+        let lists = own.filter_map(|(_, node)| node.get("profiles"));
+        lists.flat_map(Node::as_list).filter_map(Node::as_text).map(str::to_owned).collect()
+    }
+
     /// Returns the keys of a top-level section, such as `services` or `volumes`.
     pub fn names(&self, kind: &str) -> Vec<&str> {
         let all = self.root.get(kind).and_then(Node::as_map).into_iter().flatten();

@@ -18,6 +18,7 @@ mod inspect;
 mod login;
 mod logs;
 mod manifest;
+mod migrate;
 mod network;
 mod node;
 mod notify;
@@ -138,6 +139,7 @@ enum Command {
     /// Manage stacks (services deployed from a compose file)
     #[command(subcommand)]
     Stack(LazyArgs<stack::Command>),
+    Migrate(LazyArgs<migrate::Migrate>),
     /// Manage services
     #[command(subcommand)]
     Service(LazyArgs<service::Command>),
@@ -333,6 +335,7 @@ async fn dispatch(
         Command::Cluster(command) => cluster::run(client, *command.0).await,
         Command::Node(command) => node::run(client, *command.0).await,
         Command::Stack(command) => stack::run(client, *command.0, load).await,
+        Command::Migrate(args) => Box::pin(migrate::run(client, *args.0)).await,
         Command::Service(command) => service::run(client, *command.0).await,
         Command::Secret(command) => secret::run(client, *command.0).await,
         Command::Config(command) => config::run(client, *command.0).await,

@@ -20,6 +20,7 @@ mod ingress;
 mod install_script;
 mod isolation;
 mod managers;
+mod migrate;
 mod monitoring;
 mod network_volumes;
 mod networking;

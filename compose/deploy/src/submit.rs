@@ -23,6 +23,8 @@ use crate::{CredentialLookup, DeployError, Event, EventSink, ProjectSource, stor
 /// Options for [`deploy`].
 #[derive(Debug, Clone)]
 pub struct DeployOptions {
+    /// Set to create the stack with its ports and routes closed.
+    pub cutover: Option<shoal_proto::v1::StackCutover>,
     /// When to resolve image tags to digests.
     pub resolve: ResolvePolicy,
     /// How the leader judges the deploy. Requires [`DeployState::follows_rollouts`].
@@ -209,6 +211,7 @@ async fn prepare(
     };
     let request = DeployStackRequest {
         spec: Some(stack.spec.clone()),
+        cutover: options.cutover.clone(),
         rollout: options.rollout,
         secrets: options.secrets.into(),
         prune: options.prune,

@@ -107,6 +107,7 @@ impl Projects for ProjectService {
 fn deploy_options(options: Option<ProjectOptions>, state: &DeployState) -> DeployOptions {
     let options = options.unwrap_or_default();
     DeployOptions {
+        cutover: None,
         resolve: if options.resolve_images {
             ResolvePolicy::Always
         } else {

@@ -50,7 +50,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Image Commands",
         &["history", "import", "load", "login", "logout", "pull", "push", "rmi", "save", "tag"],
     ),
-    ("Other Commands", &["completion", "docker-env", "events", "help", "info", "version"]),
+    (
+        "Other Commands",
+        &["completion", "docker-env", "events", "help", "info", "migrate", "version"],
+    ),
 ];
 
 /// Replaces the flat command list in the help of `root` with one list per heading.

@@ -41,8 +41,10 @@ use crate::ui::listing::{Row, Table};
 use crate::ui::natural_sort::natural_key;
 use crate::ui::output;
 use crate::ui::rollout_progress::wait_for_removal;
-pub(super) use files::LoadedStack;
+pub(super) use files::{ComposeOrigin, Files, LoadedStack};
+pub(super) use project_source::report as deploy_error;
 use volumes::StackVolumes;
+pub(super) use volumes::remove as remove_volume;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

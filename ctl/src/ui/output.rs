@@ -78,7 +78,8 @@ pub(crate) fn plain(line: &str) -> String {
 
 /// Prints a sanitized status or warning line to stderr.
 pub(crate) fn note(text: impl Display) {
-    eprintln!("{}", sanitize(text));
+    // A closed terminal must not abort a command that is cleaning up.
+    let _ = writeln!(io::stderr(), "{}", sanitize(text));
 }
 
 /// Prints a JSON event as one line on stderr.

@@ -159,6 +159,7 @@ impl Deploy {
         tagging: Tagging,
     ) -> anyhow::Result<ControlFlow<ExitCode, (DeployState, DeployOptions)>> {
         let mut options = DeployOptions {
+            cutover: None,
             rollout: None,
             secrets: secret_choice::from_flags(self.keep_secrets, self.overwrite_secrets),
             resolve: self.resolve_image.into(),

@@ -1,6 +1,8 @@
 //! Locates compose files, env files, profiles and the project directory, using the same options and
 //! variables as Docker Compose.
 
+mod compose_origin;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -17,6 +19,7 @@ use super::writable_dirs::project;
 use crate::host::untrusted_path::{UntrustedDirs, read_text};
 use crate::host::working_dir::WorkingDir;
 use crate::ui::output;
+pub(crate) use compose_origin::ComposeOrigin;
 
 /// Default file names, tried in order in the working directory and its ancestors (Compose
 /// Specification, "Compose file").
@@ -94,8 +97,8 @@ struct NoComposeFile;
 
 /// A parsed stack and the project that it was loaded from.
 pub(crate) struct LoadedStack {
-    pub(super) source: ProjectInput,
-    pub(super) stack: Stack,
+    pub(crate) source: ProjectInput,
+    pub(crate) stack: Stack,
 }
 
 /// Compose file contents, with their environment, profiles and project directory.

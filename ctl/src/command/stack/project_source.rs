@@ -160,7 +160,7 @@ impl ProjectSource for ProjectInput {
 
 /// Converts a deploy error for printing. Unwraps a gRPC status, which the printer recognizes by its
 /// type.
-pub(super) fn report(error: DeployError) -> anyhow::Error {
+pub(crate) fn report(error: DeployError) -> anyhow::Error {
     match error {
         DeployError::Rpc(status) => status.into(),
         error => error.into(),

@@ -206,7 +206,8 @@ fn source_name(name: &str) -> &str {
     })
 }
 
-async fn remove(client: &mut Client, name: &str) -> Result<(), Status> {
+/// Removes a volume of the node, once the tasks of a removed stack have released it.
+pub(crate) async fn remove(client: &mut Client, name: &str) -> Result<(), Status> {
     let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
         let request = VolumeRequest { name: name.to_owned() };

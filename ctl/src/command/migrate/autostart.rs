@@ -1,0 +1,176 @@
+//! Finds systemd units and cron jobs that would start the project in Docker again.
+//!
+//! This is a text search. It follows a script that a job names, but no further.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Files and directories in which each line is a job.
+const CRONTABS: [&str; 4] =
+    ["etc/crontab", "etc/cron.d", "var/spool/cron", "var/spool/cron/crontabs"];
+/// Scripts, and directories of scripts, that run by themselves.
+const SCRIPTS: [&str; 5] =
+    ["etc/rc.local", "etc/cron.hourly", "etc/cron.daily", "etc/cron.weekly", "etc/cron.monthly"];
+const UNIT_DIRS: [&str; 3] = ["etc/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
+const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+
+/// The ways in which a command can refer to the project.
+pub(super) struct Project<'a> {
+    pub(super) name: &'a str,
+    pub(super) dir: &'a str,
+    pub(super) containers: Vec<&'a str>,
+}
+
+/// Returns a message for each job on the host whose root directory is `root`.
+pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
+    let mut found = Vec::new();
+    let files = |paths: &[&str]| -> Vec<PathBuf> {
+        paths
+            .iter()
+            .map(|path| root.join(path))
+            .flat_map(|path| [children(&path), vec![path]].concat())
+            .collect()
+    };
+    let mut jobs = files(&CRONTABS);
+    jobs.retain(|path| read(path).lines().any(|line| project.is_started_by(line)));
+    jobs.extend(files(&SCRIPTS).into_iter().filter(|path| project.is_started_by(&read(path))));
+    for path in jobs {
+        found.push(format!("{} starts the project in Docker; remove that job", path.display()));
+    }
+    let mut targets = children(&root.join(UNIT_DIRS[0]));
+    targets.retain(|dir| dir.extension().is_some_and(|end| end == "wants" || end == "requires"));
+    for link in targets.iter().flat_map(|dir| children(dir)) {
+        let name = link.file_name().unwrap_or_default().to_string_lossy();
+        if project.is_started_by(&unit_text(root, &name)) {
+            // Stopping a service would often run `docker compose down`.
+            let now = if name.ends_with(".timer") { "--now " } else { "" };
+            found.push(format!(
+                "{name} starts the project in Docker; run \"systemctl disable {now}{name}\""
+            ));
+        }
+    }
+    // systemd has a link for each running unit, even if the unit is disabled.
+    for link in children(&root.join("run/systemd/units")) {
+        let name = link.file_name().unwrap_or_default().to_string_lossy();
+        let Some(name) = name.strip_prefix("invocation:") else { continue };
+        let text = unit_text(root, name);
+        let is_attached = !words(&text).any(|word| matches!(word, "-d" | "--detach" | "--wait"));
+        let restarts = text.lines().rev().find_map(|line| line.strip_prefix("Restart="));
+        if is_attached && restarts.is_some_and(|when| when != "no") && project.is_started_by(&text)
+        {
+            found.push(format!(
+                "{name} restarts the project when it stops; set Restart=no and remove ExecStop \
+                 with \"systemctl edit --full {name}\""
+            ));
+        }
+    }
+    found.sort();
+    found.dedup();
+    found
+}
+
+impl Project<'_> {
+    fn is_started_by(&self, job: &str) -> bool {
+        let paths = words(job).filter(|word| word.starts_with('/'));
+        let scripts = paths.map(|path| read(Path::new(path))).filter(|text| text.starts_with("#!"));
+        let text = scripts.fold(job.to_owned(), |all, script| all + "\n" + &script);
+        let all: Vec<&str> = words(&text).collect();
+        let is_named = all.iter().any(|word| {
+            let in_home = word.strip_prefix("~/").or_else(|| word.strip_prefix("$HOME/"));
+            *word == self.name
+                || self.dir.len() > 1 && Path::new(word).starts_with(self.dir)
+                || in_home.is_some_and(|rest| Path::new(self.dir).ends_with(rest))
+        });
+        text.replace("\\\n", " ").lines().any(|line| {
+            let has = |any: &[&str]| {
+                words(line).any(|word| any.contains(&word.rsplit('/').next().unwrap_or(word)))
+            };
+            is_named
+                && has(&["compose", "docker-compose"])
+                && has(&["up", "start", "restart", "run"])
+                || has(&["docker"]) && has(&["start", "restart"]) && has(&self.containers)
+        })
+    }
+}
+
+/// Splits shell commands and unit settings into words, without comment lines.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
+    lines.flat_map(|line| line.split([' ', '\t', '=', ';', '&', '|', '"', '\'', '(', ')']))
+}
+
+/// Returns a service with its drop-ins and its instance name filled in. A timer stands for the
+/// service of the same name.
+fn unit_text(root: &Path, name: &str) -> String {
+    let Some(stem) = name.strip_suffix(".service").or_else(|| name.strip_suffix(".timer")) else {
+        return String::new();
+    };
+    let (template, instance) = stem.split_once('@').unwrap_or((stem, ""));
+    let files = [format!("{stem}.service"), format!("{template}@.service")];
+    let paths = files.iter().flat_map(|file| UNIT_DIRS.map(|dir| root.join(dir).join(file)));
+    let mut text = paths.map(|path| read(&path)).find(|text| !text.is_empty()).unwrap_or_default();
+    for path in children(&root.join(UNIT_DIRS[0]).join(format!("{stem}.service.d"))) {
+        text = text + "\n" + &read(&path);
+    }
+    text.replace("%i", instance).replace("%I", instance)
+}
+
+fn children(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+/// Reads a small text file. Files in /proc, which can block, have the size 0.
+fn read(path: &Path) -> String {
+    match fs::metadata(path) {
+        Ok(found) if found.is_file() && (1..=MAX_SCRIPT_BYTES).contains(&found.len()) => {
+            fs::read_to_string(path).unwrap_or_default()
+        }
+        _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(files: &[(&str, &str)]) -> usize {
+        let root = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text.replace("ROOT", root.path().to_str().unwrap())).unwrap();
+        }
+        let project = Project { name: "shop", dir: "/srv/shop", containers: vec!["shop-db-1"] };
+        find(root.path(), &project).len()
+    }
+
+    #[test]
+    fn finds_cron_jobs_of_this_project_only() {
+        for (job, expected) in [
+            ("@reboot cd /srv/shop && docker compose up -d", 1),
+            ("@reboot /usr/bin/docker-compose -f /srv/shop/app.yml start", 1),
+            ("@daily docker restart shop-db-1", 1),
+            ("@reboot ROOT/boot.sh", 1),
+            ("# @reboot cd /srv/shop && docker compose up -d", 0),
+            ("@reboot cd /srv/shop2 && docker compose up -d\n@daily ls /srv/shop", 0),
+            ("@daily cd /srv/shop && docker compose logs", 0),
+        ] {
+            let script = ("boot.sh", "#!/bin/sh\ncd /srv/shop\ndocker compose up -d\n");
+            assert_eq!(count(&[("var/spool/cron/crontabs/root", job), script]), expected, "{job}");
+        }
+    }
+
+    #[test]
+    fn finds_enabled_and_supervising_units() {
+        let text = "WorkingDirectory=/srv/%i\nExecStart=/usr/bin/docker compose up\nRestart=always";
+        for (link, expected) in [
+            ("etc/systemd/system/multi-user.target.wants/app@shop.service", 1),
+            ("etc/systemd/system/timers.target.wants/app@shop.timer", 1),
+            ("run/systemd/units/invocation:app@shop.service", 1),
+            ("etc/systemd/system/multi-user.target.wants/app@blog.service", 0),
+        ] {
+            let files = [("etc/systemd/system/app@.service", text), (link, "")];
+            assert_eq!(count(&files), expected, "{link}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Decides what a migration does, and what stands in its way. Only [`Plan::print`] performs I/O.
+
+mod drift;
+mod neighbors;
+mod services;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::ensure;
+use serde_json::Value;
+use shoal_proto::units::bytesize::ByteSize;
+use shoal_proto::v1::{
+    ClusterVolume, CreateVolumeRequest, ServiceSpec, StackSpec, SyncVolumeRequest, Volume,
+};
+
+use super::container::Container;
+use super::journal::{Journal, Original};
+use crate::ui::output;
+
+/// Maximum number of names in a message.
+const MAX_LISTED: usize = 5;
+
+/// The state of both engines. The JSON values are Docker's responses.
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    /// The project's containers.
+    pub(super) own: Vec<Container>,
+    pub(super) others: Vec<Container>,
+    pub(super) info: Value,
+    pub(super) volumes: Value,
+    pub(super) networks: Value,
+    /// The images of the project's containers, by ID.
+    pub(super) images: BTreeMap<String, Value>,
+    /// The changes in each container's writable layer, by container ID.
+    pub(super) changes: BTreeMap<String, Value>,
+    pub(super) node_id: String,
+    pub(super) shoal_volumes: Vec<Volume>,
+    pub(super) records: Vec<ClusterVolume>,
+    pub(super) may_overwrite: bool,
+    /// The journal of an interrupted attempt, which may have stopped containers.
+    pub(super) interrupted: Option<Journal>,
+}
+
+impl Facts {
+    fn recorded(&self, container: &Container) -> Option<&Original> {
+        self.interrupted.as_ref()?.containers.iter().find(|one| one.name == container.name())
+    }
+
+    fn was_running(&self, container: &Container) -> bool {
+        container.is_running() || self.recorded(container).is_some_and(|one| one.was_running)
+    }
+
+    fn is_project_stopped(&self) -> bool {
+        !self.own.iter().any(|container| self.was_running(container))
+    }
+
+    /// Returns whether a task replaces the container. A project that is entirely stopped is started.
+    pub(super) fn should_run(&self, container: &Container) -> bool {
+        self.was_running(container) || self.is_project_stopped()
+    }
+
+    /// Returns a service's containers in the order of their slots.
+    fn replicas(&self, service: &str) -> Vec<&Container> {
+        let mut replicas: Vec<_> = self.own.iter().filter(|one| one.service() == service).collect();
+        replicas.sort_by_key(|one| {
+            (!self.should_run(one), one.compose_label("container-number").parse::<u64>().ok())
+        });
+        replicas
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) containers: Vec<Original>,
+    pub(super) container_ids: BTreeSet<String>,
+    /// Docker's image ID for each service.
+    pub(super) images: BTreeMap<String, String>,
+    /// The volumes to copy, by their names in Docker.
+    pub(super) copies: BTreeMap<String, SyncVolumeRequest>,
+    /// The size in bytes of each volume in `copies`.
+    pub(super) sizes: BTreeMap<String, u64>,
+    /// External volumes whose data is not in Docker's directory, such as NFS exports.
+    pub(super) attached: Vec<CreateVolumeRequest>,
+    /// Shoal's volumes that are deleted first.
+    pub(super) replaced: Vec<String>,
+    /// Whether clients can reach a service without a published port.
+    pub(super) is_exposed: bool,
+    /// Problems that prevent the migration.
+    pub(super) errors: Vec<String>,
+    /// Problems that `--force` accepts.
+    pub(super) risks: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    services: Vec<String>,
+    in_place: BTreeSet<String>,
+}
+
+impl Plan {
+    /// Makes the plan, and adjusts `stack` to what runs in Docker.
+    pub(super) fn new(facts: &Facts, stack: &mut StackSpec) -> Self {
+        let mut plan = Self::default();
+        drift::check(facts, stack, &mut plan);
+        storage::select(facts, stack, &mut plan);
+        services::adjust(facts, stack, &mut plan);
+        neighbors::check(facts, stack, &mut plan);
+        plan
+    }
+
+    /// Fails unless the migration may proceed.
+    pub(super) fn check(&self, force: bool) -> anyhow::Result<()> {
+        ensure!(self.errors.is_empty(), "cannot migrate; resolve the errors in the plan");
+        ensure!(
+            force || self.risks.is_empty(),
+            "cannot migrate; resolve the risks in the plan, or accept them with --force"
+        );
+        Ok(())
+    }
+
+    pub(super) fn print(&self) -> anyhow::Result<()> {
+        let copies = self.copies.iter().map(|(name, copy)| {
+            let size = ByteSize(self.sizes.get(name).copied().unwrap_or_default());
+            match &copy.slot {
+                Some(at) => {
+                    format!("anonymous, at {} in {}.{} ({size})", at.target, at.service, at.slot)
+                }
+                None => format!("{name} ({size})"),
+            }
+        });
+        let sections: [(&str, BTreeSet<String>); 6] = [
+            ("Services", self.services.iter().cloned().collect()),
+            ("Volumes to copy", copies.collect()),
+            ("Used in place", self.in_place.clone()),
+            ("Warnings", self.warnings.iter().cloned().collect()),
+            ("Risks", self.risks.iter().cloned().collect()),
+            ("Errors", self.errors.iter().cloned().collect()),
+        ];
+        for (heading, entries) in sections.iter().filter(|(_, entries)| !entries.is_empty()) {
+            output::line(format!("{heading}:"))?;
+            let mut lines = entries.iter().flat_map(|entry| entry.lines());
+            lines.try_for_each(|line| output::line(format!("  {line}")))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns each service's name in the compose file, and its spec.
+fn specs(stack: &StackSpec) -> impl Iterator<Item = (&str, &ServiceSpec)> {
+    stack.services.iter().filter_map(|one| Some((one.name.as_str(), one.spec.as_ref()?)))
+}
+
+/// Joins the first few names, and counts the rest.
+pub(super) fn abridge<T: Borrow<str>>(names: &[T]) -> String {
+    match names.split_at(names.len().min(MAX_LISTED)) {
+        (listed, []) => listed.join(", "),
+        (listed, rest) => format!("{} and {} more", listed.join(", "), rest.len()),
+    }
+}

@@ -1,0 +1,185 @@
+//! Compares the compose files with the running containers. They differ if a file was edited, or if
+//! `docker compose up` had other shell variables. Values are not shown, because they may be secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::Value;
+use shoal_proto::spec::image_name::fully_qualified;
+use shoal_proto::v1::{MountType, PortSpec, ServiceSpec, StackSpec};
+
+use super::{Facts, Plan, abridge, specs};
+use crate::command::migrate::container::Container;
+use crate::command::migrate::docker::{entries, items, text};
+
+/// Directories whose files a service does not expect to last.
+const TRANSIENT_DIRS: [&str; 8] = [
+    "/tmp",
+    "/run",
+    "/var/run",
+    "/var/tmp",
+    "/var/cache",
+    "/dev",
+    "/sbin/docker-init",
+    "/usr/sbin/docker-init",
+];
+/// `Kind` of a deleted path in Docker's list of changes.
+const DELETED: u64 = 2;
+
+pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+    for (name, spec) in specs(stack) {
+        for container in facts.replicas(name) {
+            check_layer(facts, container, spec, plan);
+            let Some(image) = facts.images.get(container.image_id()) else { continue };
+            let mut keys = settings(container, &image["Config"], spec);
+            keys.extend(mounts(container, &image["Config"], spec));
+            keys.extend(networks(container, stack, spec));
+            if !keys.is_empty() {
+                plan.risks.push(format!(
+                    "{name}: the files differ from its container in {}; set the variables that \
+                     \"docker compose up\" had, preferably in .env, or apply the files with it",
+                    keys.join(", ")
+                ));
+            }
+        }
+    }
+}
+
+/// Applies `NAME=VALUE` entries in order. A bare `NAME` unsets the variable.
+fn environment<'a>(entries: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, &'a str> {
+    let mut variables = BTreeMap::new();
+    for entry in entries {
+        match entry.split_once('=') {
+            Some((name, value)) => variables.insert(name, value),
+            None => variables.remove(entry),
+        };
+    }
+    variables
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    items(list).map(|item| text(item).to_owned()).collect()
+}
+
+fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
+    let (config, own) = (&container.0["Config"], spec.task().container());
+    let actual = environment(items(&config["Env"]).map(text));
+    let planned =
+        environment(items(&image["Env"]).map(text).chain(own.env.iter().map(String::as_str)));
+    let names: BTreeSet<&str> = actual.keys().chain(planned.keys()).copied().collect();
+    let changed = names.into_iter().filter(|name| actual.get(name) != planned.get(name));
+    let mut keys: Vec<String> = changed.map(|name| format!("environment.{name}")).collect();
+    let labels = own.labels.iter().filter(|(key, value)| {
+        !key.starts_with("com.docker.") && text(&config["Labels"][key.as_str()]) != value.as_str()
+    });
+    keys.extend(labels.map(|(key, _)| format!("labels.{key}")));
+
+    let entrypoint =
+        if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
+    let args = if own.overrides_args() || !own.command.is_empty() {
+        own.args.clone()
+    } else {
+        strings(&image["Cmd"])
+    };
+    let is_set_to = |key: &str, value: &str| {
+        Path::new(text(&config[key]))
+            == Path::new(if value.is_empty() { text(&image[key]) } else { value })
+    };
+    let port_key = |port: PortSpec| {
+        let address = port.address().filter(|address| !address.is_unspecified());
+        (address, port.published_port, port.target_port, port.protocol)
+    };
+    let fixed = spec.ports.iter().filter(|port| port.published_port != 0);
+    let ports: BTreeSet<_> = fixed.flat_map(|port| port.individual_ports()).map(port_key).collect();
+    let published: BTreeSet<_> = container.ports().into_iter().map(port_key).collect();
+    // Compose 1 joined the names of built images with an underscore.
+    let image_key = |name: &str| fully_qualified(name).replace('_', "-");
+    let started_from = text(&config["Image"]);
+    let checks = [
+        (
+            "image",
+            started_from.starts_with("sha256:") || image_key(started_from) == image_key(&own.image),
+        ),
+        (
+            "command",
+            [entrypoint, args].concat()
+                == [strings(&config["Entrypoint"]), strings(&config["Cmd"])].concat(),
+        ),
+        ("user", is_set_to("User", &own.user)),
+        ("working_dir", own.working_dir.is_empty() || is_set_to("WorkingDir", &own.working_dir)),
+        ("hostname", own.hostname.is_empty() || is_set_to("Hostname", &own.hostname)),
+        ("privileged", own.privileged == (container.0["HostConfig"]["Privileged"] == true)),
+        ("ports", !own.network_mode.is_empty() || ports == published),
+    ];
+    keys.extend(checks.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| (*key).to_owned()));
+    keys
+}
+
+fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<String> {
+    let own = spec.task().container();
+    let is_same = |one: &str, other: &str| Path::new(one) == Path::new(other);
+    let mut keys = Vec::new();
+    for mount in container.mounts() {
+        let is_kept = match own.mounts.iter().find(|one| is_same(&one.target, mount.target)) {
+            Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
+            Some(planned) => {
+                is_same(&planned.source, mount.source) || planned.docker_socket_role().is_some()
+            }
+            None if mount.is_anonymous() => {
+                entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))
+                    || !spec.task().volumes_from.is_empty()
+            }
+            None => own.payloads.iter().any(|one| is_same(&one.target, mount.target)),
+        };
+        if !is_kept {
+            keys.push(format!("the mount at {} (now {})", mount.target, mount.source));
+        }
+    }
+    let added = own.mounts.iter().filter(|planned| {
+        matches!(planned.r#type(), MountType::Volume | MountType::Bind)
+            && !container.mounts().any(|mount| is_same(mount.target, &planned.target))
+    });
+    keys.extend(added.map(|planned| format!("the new mount at {}", planned.target)));
+    keys
+}
+
+/// Names the networks that only `docker network connect` has attached.
+fn networks(container: &Container, stack: &StackSpec, spec: &ServiceSpec) -> Vec<String> {
+    let joined = stack
+        .networks
+        .iter()
+        .filter(|network| spec.task().networks.iter().any(|one| one.network_id == network.key));
+    let planned: Vec<&str> =
+        joined.filter_map(|one| Some(one.spec.as_ref()?.name.as_str())).collect();
+    let extra = container.networks().filter(|name| *name != "bridge" && !planned.contains(name));
+    extra.map(|name| format!("network {name}")).collect()
+}
+
+/// Warns of files in the writable layer, which a new container does not have.
+fn check_layer(facts: &Facts, container: &Container, spec: &ServiceSpec, plan: &mut Plan) {
+    let prefix = format!("{}: files outside its volumes stay in Docker", container.name());
+    let Some(changes) = facts.changes.get(container.id()) else {
+        plan.warnings.push(prefix);
+        return;
+    };
+    let own = spec.task().container();
+    let mut ignored: Vec<&str> = container.mounts().map(|mount| mount.target).collect();
+    ignored.extend(own.mounts.iter().map(|one| one.target.as_str()));
+    ignored
+        .extend(own.payloads.iter().map(|one| one.target.as_str()).filter(|one| !one.is_empty()));
+    ignored.extend(TRANSIENT_DIRS);
+    let parents: BTreeSet<&Path> =
+        items(changes).filter_map(|one| Path::new(text(&one["Path"])).parent()).collect();
+    let present = items(changes).filter(|change| change["Kind"] != DELETED);
+    let mut files: Vec<&str> = present.map(|change| text(&change["Path"])).collect();
+    files.retain(|file| {
+        let path = Path::new(file);
+        !parents.contains(path)
+            && !file.ends_with(".pyc")
+            && !ignored.iter().any(|dir| path.starts_with(dir))
+    });
+    files.sort_unstable();
+    if !files.is_empty() {
+        plan.warnings.push(format!("{prefix}: {}", abridge(&files)));
+    }
+}

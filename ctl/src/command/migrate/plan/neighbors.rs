@@ -1,0 +1,143 @@
+//! Finds what the project shares with the containers and networks that stay in Docker.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use ipnet::IpNet;
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::v1::StackSpec;
+
+use super::{Facts, Plan, abridge, specs};
+use crate::command::migrate::container::{Container, DockerMount};
+use crate::command::migrate::docker::{items, text};
+
+pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+    check_networks(facts, stack, plan);
+    for other in &facts.others {
+        check_data(facts, other, plan);
+        if !other.is_active() {
+            continue;
+        }
+        let name = describe(other);
+        for key in ["NetworkMode", "PidMode", "IpcMode"] {
+            let joined = text(&other.0["HostConfig"][key]).strip_prefix("container:");
+            if let Some(own) =
+                facts.own.iter().find(|own| [Some(own.id()), Some(own.name())].contains(&joined))
+            {
+                plan.risks
+                    .push(format!("{name} shares a namespace of {}, and loses it", own.name()));
+            }
+        }
+        for port in other.ports() {
+            if specs(stack).flat_map(|(_, spec)| &spec.ports).any(|own| own.overlaps(&port)) {
+                plan.errors.push(format!(
+                    "{name} also publishes port {}; change one of the ports",
+                    port.published_port
+                ));
+            }
+        }
+    }
+}
+
+fn describe(container: &Container) -> String {
+    match container.project() {
+        Some(project) => format!("{} (project {project})", container.name()),
+        None => container.name().to_owned(),
+    }
+}
+
+/// Returns the host path of a mount, or the name of a volume that has none.
+fn location<'a>(facts: &'a Facts, mount: &DockerMount<'a>) -> &'a str {
+    let Some(volume) = items(&facts.volumes).find(|one| one["Name"] == mount.source) else {
+        return mount.source;
+    };
+    match text(&volume["Options"]["device"]) {
+        "" => text(&volume["Mountpoint"]),
+        device if device.starts_with('/') => device,
+        _ => mount.source,
+    }
+}
+
+fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
+    let name = describe(other);
+    for theirs in other.mounts() {
+        let path = Path::new(location(facts, &theirs));
+        if let Some((volume, _)) =
+            plan.copies.iter().find(|(_, copy)| path.starts_with(&copy.source))
+        {
+            let stale = format!(
+                "{name} keeps Docker's volume {volume}, which no longer gets the project's writes"
+            );
+            match (other.is_active(), theirs.is_writable) {
+                (true, true) => plan.errors.push(format!(
+                    "{name} also writes to volume {volume}; run \"docker update --restart no {0}\" \
+                     and \"docker stop {0}\"",
+                    other.name()
+                )),
+                (true, false) => plan.risks.push(stale),
+                (false, _) => plan.warnings.push(stale),
+            }
+            continue;
+        }
+        if !other.is_active() || !theirs.is_writable || is_system_path(theirs.source) {
+            continue;
+        }
+        let own = facts.own.iter().flat_map(|container| container.mounts());
+        for own in own.filter(|own| own.is_writable && !is_system_path(own.source)) {
+            let own = Path::new(location(facts, &own));
+            let message = format!("{name} stays in Docker and can also write to {}", own.display());
+            if path.starts_with(own) {
+                plan.risks.push(message);
+            } else if own.starts_with(path) {
+                // File managers and backup tools mount a parent of every project.
+                plan.warnings.push(message);
+            }
+        }
+    }
+}
+
+fn check_networks(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+    let joined: BTreeSet<&str> = facts.own.iter().flat_map(|one| one.networks()).collect();
+    let hosted = specs(stack).filter(|(_, spec)| spec.task().container().network_mode == "host");
+    let mut exposed: Vec<String> =
+        hosted.map(|(name, _)| format!("{name} (network_mode: host)")).collect();
+    for network in items(&facts.networks) {
+        let name = text(&network["Name"]);
+        if matches!(text(&network["Driver"]), "macvlan" | "ipvlan") {
+            exposed.extend(joined.contains(name).then(|| format!("network {name}")));
+        }
+        let members = facts.others.iter().filter(|other| other.networks().any(|one| one == name));
+        let members: Vec<String> = members.map(describe).collect();
+        if joined.contains(name) && !members.is_empty() {
+            plan.warnings.push(format!(
+                "network {name} is shared with {}; containers in Docker and in Shoal cannot reach \
+                 each other through it",
+                abridge(&members)
+            ));
+        }
+        if network["Driver"] != "bridge" {
+            continue;
+        }
+        for taken in items(&network["IPAM"]["Config"])
+            .filter_map(|one| text(&one["Subnet"]).parse::<IpNet>().ok())
+        {
+            let planned = stack.networks.iter().filter_map(|one| one.spec.as_ref());
+            let mut subnets = planned
+                .flat_map(|one| [&one.subnet, &one.subnet6])
+                .filter_map(|one| one.parse::<IpNet>().ok());
+            if let Some(subnet) = subnets.find(|own| own.contains(&taken) || taken.contains(own)) {
+                plan.errors.push(format!(
+                    "Docker's network {name} keeps the route to {subnet}; choose another subnet in \
+                     the files, or run \"docker compose stop\" and \"docker network rm {name}\" first"
+                ));
+            }
+        }
+    }
+    plan.is_exposed = !exposed.is_empty();
+    plan.warnings.extend(exposed.iter().map(|what| {
+        format!(
+            "clients reach {what} before the stack is healthy; if the migration then fails, their \
+             writes stay in Shoal's volumes"
+        )
+    }));
+}

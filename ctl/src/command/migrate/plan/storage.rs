@@ -1,0 +1,141 @@
+//! Selects the volumes to copy, and protects the volumes that Shoal already has.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use shoal_proto::spec::pinning::is_system_path;
+use shoal_proto::spec::volume;
+use shoal_proto::v1::{CreateVolumeRequest, SlotMount, StackSpec, SyncVolumeRequest};
+
+use super::{Facts, Plan, services, specs};
+use crate::command::migrate::docker::{entries, items, text};
+use crate::command::migrate::volumes::{PROJECT_LABEL, is_copy_for};
+use crate::command::volume::records;
+
+pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+    let slots = anonymous_volumes(facts, stack);
+    let mounts = || facts.own.iter().flat_map(|container| container.mounts());
+    let binds = mounts().filter(|mount| !mount.is_volume && !is_system_path(mount.source));
+    plan.in_place.extend(binds.map(|mount| mount.source.to_owned()));
+    for found in items(&facts.volumes) {
+        let name = text(&found["Name"]);
+        let declared = stack.volumes.iter().find(|one| one.name == name);
+        let is_own = found["Labels"]["com.docker.compose.project"] == stack.name.as_str();
+        if !is_own && declared.is_none() && !mounts().any(|mount| mount.source == name) {
+            continue;
+        }
+        let (options, mut labels) = (string_map(&found["Options"]), string_map(&found["Labels"]));
+        labels.retain(|key, _| !key.starts_with("com.docker."));
+        let planned =
+            declared.filter(|one| !one.external).map(|one| one.options.clone().unwrap_or_default());
+        if found["Driver"] != "local" {
+            plan.errors.push(format!(
+                "volume {name} uses the plugin {}; move its data to a local or NFS volume",
+                text(&found["Driver"])
+            ));
+        } else if planned.as_ref().is_some_and(|planned| planned.options != options) {
+            plan.errors.push(format!(
+                "volume {name} has other driver_opts than the files; copy them from \"docker volume \
+                 inspect {name}\", or declare the volume external"
+            ));
+        } else if options.contains_key("device") {
+            match volume::source(&options) {
+                Ok(source) => plan.in_place.extend([format!("{name} ({source})")]),
+                Err(error) => plan.errors.push(format!("volume {name}: {error}")),
+            }
+            if planned.is_none() {
+                plan.attached.push(CreateVolumeRequest { name: name.to_owned(), labels, options });
+            }
+        } else {
+            labels.insert(PROJECT_LABEL.to_owned(), stack.name.clone());
+            let slot = slots.get(name).filter(|_| declared.is_none()).cloned();
+            let copy = SyncVolumeRequest {
+                source: text(&found["Mountpoint"]).to_owned(),
+                name: if slot.is_some() { String::new() } else { name.to_owned() },
+                slot,
+                labels,
+                last: false,
+            };
+            plan.copies.insert(name.to_owned(), copy);
+        }
+    }
+    check_existing(facts, &stack.name, plan);
+}
+
+fn string_map(value: &Value) -> BTreeMap<String, String> {
+    entries(value).map(|(key, value)| (key.clone(), text(value).to_owned())).collect()
+}
+
+/// Assigns each anonymous volume to a slot. With `volumes_from`, that is the dependency's slot.
+fn anonymous_volumes<'a>(facts: &'a Facts, stack: &StackSpec) -> BTreeMap<&'a str, SlotMount> {
+    let levels = services::levels(stack);
+    let mut names: Vec<(&str, String)> =
+        specs(stack).map(|(name, spec)| (name, spec.name.clone())).collect();
+    names.sort_by_key(|(_, full)| levels[full.as_str()]);
+    // A service of an inactive profile gets its volumes when it is deployed.
+    let prefix = format!("{}_", stack.name);
+    names.extend(
+        stack.inactive.iter().filter_map(|full| Some((full.strip_prefix(&prefix)?, full.clone()))),
+    );
+    let mut slots = BTreeMap::new();
+    for (name, service) in names {
+        for (slot, container) in (1..).zip(facts.replicas(name)) {
+            for mount in container.mounts().filter(|mount| mount.is_anonymous()) {
+                let place =
+                    SlotMount { service: service.clone(), slot, target: mount.target.to_owned() };
+                slots.entry(mount.source).or_insert(place);
+            }
+        }
+    }
+    slots
+}
+
+fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
+    let are_copies_unused = facts.interrupted.as_ref().is_some_and(|journal| !journal.has_writes);
+    let copied = facts.interrupted.as_ref().map_or(&[][..], |journal| journal.volumes.as_slice());
+    for existing in &facts.shoal_volumes {
+        let (name, is_copy) = (&existing.name, is_copy_for(existing, project, copied));
+        if !is_copy && !plan.copies.contains_key(name) {
+            continue;
+        }
+        let own = facts.records.iter().filter(|record| record.name == *name);
+        let mut users: Vec<String> = own.flat_map(records::services).collect();
+        users.extend(existing.used_by.iter().cloned());
+        if is_copy && are_copies_unused {
+            plan.replaced.push(name.clone());
+        } else if let Some(user) = users.first() {
+            match is_copy {
+                true => plan.errors.push(format!(
+                    "{user} uses an earlier copy of volume {name} in Shoal; remove {user} first"
+                )),
+                false => plan.risks.push(format!(
+                    "{user} already uses a volume {name} in Shoal; the stack would share it, and \
+                     Docker's volume would not be copied"
+                )),
+            }
+            plan.copies.remove(name);
+        } else if facts.may_overwrite {
+            plan.warnings.push(format!("Shoal's existing volume {name} is deleted"));
+            plan.replaced.push(name.clone());
+        } else {
+            plan.errors.push(format!(
+                "Shoal's volume {name} may have data that Docker lacks; save it with \"ctl volume \
+                 export\", then use --overwrite to delete it"
+            ));
+        }
+    }
+    for record in &facts.records {
+        let is_copied = plan.copies.contains_key(&record.name);
+        if record.node_id == facts.node_id {
+            // The record of a deleted volume would make the tasks wait for that volume.
+            if is_copied && facts.shoal_volumes.iter().all(|one| one.name != record.name) {
+                plan.replaced.push(record.name.clone());
+            }
+        } else if is_copied && !record.node_id.is_empty() {
+            plan.errors.push(format!(
+                "the cluster already has {}; remove it first",
+                records::describe(record)
+            ));
+        }
+    }
+}

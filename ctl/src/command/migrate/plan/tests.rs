@@ -1,0 +1,184 @@
+use std::io::ErrorKind;
+
+use serde_json::json;
+use shoal_compose::{LoadOptions, SourceFile};
+use shoal_proto::v1::service_mode::Mode;
+
+use super::*;
+use crate::command::migrate::volumes::PROJECT_LABEL;
+
+const DB: &str = "services: {db: {image: app, volumes: ['data:/data']}}\nvolumes: {data: {}}\n";
+
+fn container(service: &str, number: u32, is_running: bool) -> Container {
+    Container(json!({
+        "Id": format!("{service}{number}"),
+        "Name": format!("/shop-{service}-{number}"),
+        "Image": "sha256:1",
+        "State": { "Running": is_running },
+        "HostConfig": { "RestartPolicy": { "Name": "no" } },
+        "Config": { "Image": "app", "Labels": {
+            "com.docker.compose.service": service,
+            "com.docker.compose.container-number": number.to_string(),
+        } },
+    }))
+}
+
+fn mounting(mut container: Container, volume: &str) -> Container {
+    container.0["Mounts"] =
+        json!([{ "Type": "volume", "Name": volume, "Destination": "/data", "RW": true }]);
+    container
+}
+
+fn facts(own: Vec<Container>) -> Facts {
+    let volumes = own.iter().flat_map(|one| one.mounts()).map(|mount| {
+        json!({ "Name": mount.source, "Driver": "local", "Mountpoint": format!("/v/{}", mount.source) })
+    });
+    Facts {
+        volumes: volumes.collect(),
+        images: [("sha256:1".to_owned(), json!({}))].into(),
+        changes: own.iter().map(|one| (one.id().to_owned(), Value::Null)).collect(),
+        own,
+        ..Facts::default()
+    }
+}
+
+fn database() -> Facts {
+    facts(vec![mounting(container("db", 1, true), "shop_data")])
+}
+
+fn planned(facts: &Facts, text: &str) -> (Plan, StackSpec) {
+    let options = LoadOptions {
+        project_name: None,
+        default_name: "shop",
+        working_dir: "/srv/shop",
+        environment: &BTreeMap::new(),
+        profiles: &[],
+    };
+    let none = |_: &str| Err(ErrorKind::NotFound.into());
+    let files = vec![SourceFile::new("compose.yaml", text)];
+    let mut stack = shoal_compose::load_stack(files, &options, &none).unwrap().spec;
+    (Plan::new(facts, &mut stack), stack)
+}
+
+#[track_caller]
+fn assert_has(messages: &[String], part: &str) {
+    assert!(messages.iter().any(|message| message.contains(part)), "{part}: {messages:#?}");
+}
+
+#[test]
+fn unchanged_project_has_no_findings() {
+    let (plan, _) = planned(&database(), DB);
+    assert!(plan.check(false).is_ok() && plan.warnings.is_empty(), "{plan:#?}");
+    assert_eq!(plan.copies["shop_data"].source, "/v/shop_data");
+}
+
+#[test]
+fn differences_need_force_and_hide_values() {
+    let mut facts = database();
+    facts.own[0].0["Config"]["Env"] = json!(["PASSWORD=hunter2"]);
+    let text = "services: {db: {image: 'app:2', command: x, ports: ['80:80'], volumes: ['./data:/data'], environment: {PASSWORD: '${UNSET:-}'}}}";
+    let (plan, _) = planned(&facts, text);
+    assert_has(&plan.risks, "environment.PASSWORD, image, command, ports, the mount at /data");
+    assert!(
+        !plan.risks[0].contains("hunter2")
+            && plan.check(false).is_err()
+            && plan.check(true).is_ok()
+    );
+}
+
+#[test]
+fn replicas_follow_docker_and_only_needed_one_shots_run_again() {
+    let own = [("web", 1, true), ("web", 2, true), ("init", 1, false), ("seed", 1, false)];
+    let facts = facts(own.map(|(name, number, runs)| container(name, number, runs)).into());
+    let text = "services: {init: {image: app}, seed: {image: app}, web: {image: app, stop_grace_period: 1m, depends_on: {init: {condition: service_completed_successfully}, seed: {condition: service_started}}}}";
+    let (plan, stack) = planned(&facts, text);
+    for (name, replicas, dependencies) in [("init", 1, 0), ("seed", 0, 0), ("web", 2, 1)] {
+        let (_, spec) = specs(&stack).find(|(own, _)| *own == name).unwrap();
+        let Some(Mode::Replicated(mode)) = spec.mode.unwrap().mode else { panic!("{name}") };
+        assert_eq!((mode.replicas, spec.depends_on.len()), (replicas, dependencies), "{name}");
+    }
+    assert_eq!((plan.containers[0].level, plan.containers[0].grace_seconds), (1, Some(60)));
+}
+
+#[test]
+fn anonymous_volumes_go_to_the_slots_of_their_owner() {
+    let (first, second) = ("a".repeat(64), "b".repeat(64));
+    let own = [("backup", 1, &first), ("db", 10, &second), ("db", 2, &first)];
+    let facts = facts(
+        own.map(|(name, number, volume)| mounting(container(name, number, true), volume)).into(),
+    );
+    let text =
+        "services: {backup: {image: app, volumes_from: [db]}, db: {image: app, volumes: [/data]}}";
+    let (plan, _) = planned(&facts, text);
+    let slots =
+        plan.copies.values().flat_map(|copy| &copy.slot).map(|at| (at.service.as_str(), at.slot));
+    assert_eq!(slots.collect::<Vec<_>>(), [("shop_db", 1), ("shop_db", 2)]);
+    assert!(plan.check(false).is_ok(), "{plan:#?}");
+}
+
+#[test]
+fn repeated_migration_remembers_the_original_state() {
+    let mut facts = database();
+    facts.own[0].0["HostConfig"]["RestartPolicy"]["Name"] = json!("always");
+    let containers = planned(&facts, DB).0.containers;
+    facts.own = vec![mounting(container("db", 1, false), "shop_data")];
+    facts.interrupted = Some(Journal { containers: containers.clone(), ..Journal::default() });
+    assert_eq!(planned(&facts, DB).0.containers, containers);
+}
+
+#[test]
+fn existing_volume_is_replaced_only_if_unused_or_on_request() {
+    for (has_writes, may_overwrite, is_replaced) in [
+        (None, false, false),
+        (Some(true), false, false),
+        (Some(false), false, true),
+        (None, true, true),
+    ] {
+        let labels = [(PROJECT_LABEL.to_owned(), "shop".to_owned())].into();
+        let facts = Facts {
+            shoal_volumes: vec![Volume {
+                name: "shop_data".to_owned(),
+                labels,
+                ..Volume::default()
+            }],
+            interrupted: has_writes.map(|has_writes| Journal { has_writes, ..Journal::default() }),
+            may_overwrite,
+            ..database()
+        };
+        let (plan, _) = planned(&facts, DB);
+        assert_eq!(
+            (plan.check(true).is_ok(), !plan.replaced.is_empty()),
+            (is_replaced, is_replaced)
+        );
+    }
+}
+
+#[test]
+fn volumes_on_other_storage_are_not_copied() {
+    let mut facts = database();
+    facts.volumes[0]["Options"] = json!({ "type": "nfs", "device": "nas:/data" });
+    assert_has(&planned(&facts, DB).0.errors, "other driver_opts");
+    let (plan, _) = planned(&facts, &DB.replace("{}", "{external: true, name: shop_data}"));
+    assert_eq!((plan.copies.len(), plan.attached.len(), plan.errors.len()), (0, 1, 0));
+    facts.volumes[0]["Driver"] = json!("rclone");
+    assert_has(&planned(&facts, DB).0.errors, "plugin rclone");
+}
+
+#[test]
+fn reports_what_stays_in_docker() {
+    let mut facts = database();
+    facts.others = vec![mounting(container("other", 1, true), "shop_data")];
+    for one in facts.own.iter_mut().chain(&mut facts.others) {
+        one.0["NetworkSettings"]["Networks"] = json!({ "shop_default": {} });
+    }
+    let ipam = json!({ "Config": [{ "Subnet": "172.20.0.0/16" }] });
+    facts.networks = json!([{ "Name": "shop_default", "Driver": "bridge", "IPAM": ipam }]);
+    let changes = ["/app", "/app/app.db", "/data", "/tmp/x"].map(|path| json!({ "Path": path }));
+    facts.changes.insert("db1".to_owned(), json!(changes));
+    let network = "networks: {default: {ipam: {config: [{subnet: 172.20.1.0/24}]}}}";
+    let (plan, _) = planned(&facts, &format!("{DB}{network}"));
+    assert_has(&plan.errors, "shop-other-1 also writes to volume shop_data");
+    assert_has(&plan.errors, "keeps the route to 172.20.1.0/24");
+    assert_has(&plan.warnings, "network shop_default is shared with shop-other-1");
+    assert!(plan.warnings[0].ends_with("stay in Docker: /app/app.db"), "{plan:#?}");
+}

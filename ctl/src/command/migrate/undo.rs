@@ -1,0 +1,106 @@
+//! Implements `ctl migrate --undo`, which first names the writes that it leaves behind.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::ensure;
+use shoal_proto::spec::label::STACK_LABEL;
+use shoal_proto::v1::Volume;
+
+use super::journal::{Journal, Phase};
+use super::machine::{self, Engines, StackState};
+use super::plan::abridge;
+use super::steps::Migration;
+use super::volumes;
+use crate::command::volume::records;
+use crate::ui::output;
+
+pub(super) async fn run(
+    migration: &mut Migration<'_>,
+    journal: &mut Journal,
+) -> anyhow::Result<()> {
+    let project = migration.project;
+    if journal.phase == Phase::InDocker {
+        ensure!(!migration.replicas().await?.is_empty(), "Docker has no project {project}");
+        return output::line(format!("Nothing to undo: {project} is not migrated."));
+    }
+    let existing = migration.replicas().await?;
+    let exists = |name: &str| existing.iter().any(|container| container.name() == name);
+    journal.containers.retain(|one| one.was_running || exists(&one.name));
+    let names = journal.containers.iter().map(|one| one.name.as_str());
+    let missing: Vec<&str> = names.filter(|name| !exists(name)).collect();
+    ensure!(
+        missing.is_empty(),
+        "Docker no longer has {}; check that its volumes still exist, run \"docker compose \
+         create\" in the project's directory, and try again",
+        missing.join(", ")
+    );
+    if journal.has_writes || migration.stack_state().await? == StackState::Open {
+        print_writes(migration, journal).await?;
+    } else {
+        output::line("The stack's ports never opened, so no client's writes are left behind.")?;
+    }
+    if migration.args.dry_run {
+        return Ok(());
+    }
+    migration.args.confirm(&format!("remove stack {project} and return to Docker"))?;
+    migration.catch_signals()?;
+    machine::undo(migration, journal).await?;
+    if !journal.containers.iter().any(|container| container.was_running) {
+        output::note("The project was stopped before the migration; start it with Docker Compose.");
+    }
+    output::line(format!("{project} is back in Docker."))
+}
+
+async fn print_writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Result<()> {
+    let (project, since) = (migration.project, journal.copied_at.unwrap_or_default());
+    output::line(format!(
+        "Docker's volumes are as of {since:.0}. All later writes to these volumes are left behind:"
+    ))?;
+    let mut names = Vec::new();
+    for volume in volumes::list(&mut migration.client).await? {
+        let is_own = volume.labels.get(STACK_LABEL).is_some_and(|stack| stack == project);
+        if volumes::is_copy_for(&volume, project, &journal.volumes)
+            || is_own && volume.options.is_empty() && !volume.anonymous
+        {
+            output::line(format!("  {}: {}", volume.name, changes(&volume, since.into())))?;
+            names.push(volume.name);
+        }
+    }
+    let prefix = format!("{project}_");
+    for record in records::list(&mut migration.client).await? {
+        let is_used = records::services(&record).iter().any(|name| name.starts_with(&prefix));
+        if is_used && record.node_id != migration.info.node_id {
+            output::line(format!("  {}", records::describe(&record)))?;
+            names.push(record.name);
+        }
+    }
+    if names.is_empty() {
+        output::line("  (none)")?;
+    }
+    output::lines(
+        "Shoal keeps these volumes; read them with \"ctl volume export\".\n\
+         Bind mounts on this host and network volumes keep their writes.\n\
+         Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
+    )
+}
+
+/// Describes what was modified after `since`. A copy keeps the original's modification times.
+fn changes(volume: &Volume, since: SystemTime) -> String {
+    let root = Path::new(&volume.mountpoint);
+    let (mut files, mut has_changed_dir) = (Vec::new(), false);
+    volumes::walk(root, |path, metadata| {
+        if metadata.modified().is_ok_and(|time| time > since) {
+            match metadata.is_dir() {
+                true => has_changed_dir = true,
+                false => files.push(path.strip_prefix(root).unwrap_or(path).display().to_string()),
+            }
+        }
+    });
+    files.sort();
+    match (files.is_empty(), has_changed_dir) {
+        (false, _) => format!("changed {}", abridge(&files)),
+        (true, true) => "files were added, renamed or deleted".to_owned(),
+        (true, false) => "no newer files so far".to_owned(),
+    }
+}
