@@ -14,6 +14,7 @@ pub struct DockerCli {
     program: PathBuf,
     socket: PathBuf,
     config: tempfile::TempDir,
+    is_classic: bool,
 }
 
 impl Agent {
@@ -61,7 +62,13 @@ impl DockerCli {
         let config = tempfile::Builder::new().prefix("shoal-docker-cli-").tempdir().unwrap();
         // Without any entry, `docker login` would use the user's credential helper.
         fs::write(config.path().join("config.json"), r#"{"auths":{"unused.invalid":{}}}"#).unwrap();
-        Self { program, socket: socket.to_owned(), config }
+        Self { program, socket: socket.to_owned(), config, is_classic: false }
+    }
+
+    /// Makes the CLI use the classic build protocol instead of BuildKit's.
+    #[must_use]
+    pub fn classic(self) -> Self {
+        Self { is_classic: true, ..self }
     }
 
     /// Gives `command` the environment in which Docker clients use this socket.
@@ -73,7 +80,10 @@ impl DockerCli {
             }
         }
         command.env("DOCKER_HOST", format!("unix://{}", self.socket.display()));
-        command.env("DOCKER_CONFIG", self.config.path()).env("DOCKER_BUILDKIT", "0");
+        command.env("DOCKER_CONFIG", self.config.path());
+        if self.is_classic {
+            command.env("DOCKER_BUILDKIT", "0");
+        }
     }
 
     /// Creates a `docker` command without running it.

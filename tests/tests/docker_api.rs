@@ -1,6 +1,7 @@
 //! The Docker Engine API, tested with real Docker clients.
 
 pub(crate) mod build_inputs;
+mod buildkit;
 pub(crate) mod builds;
 pub(crate) mod containers;
 pub(crate) mod images;

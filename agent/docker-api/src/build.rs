@@ -2,7 +2,7 @@
 //!
 //! The context is passed on unread. The builder decompresses and extracts it as untrusted input.
 
-mod options;
+pub(crate) mod options;
 mod output;
 
 use axum::Router;
@@ -25,16 +25,10 @@ use crate::request::{Query, until_filter, upload};
 use crate::response::{Json, progress, started};
 
 pub(crate) fn routes() -> Router<Api> {
-    let cancel = || async {
-        ApiError::unsupported("canceling a build by its ID", "close the build's connection")
-    };
-    Router::new()
-        .route("/build", post(build))
-        .route("/build/cancel", post(cancel))
-        .route("/build/prune", post(prune))
+    Router::new().route("/build/prune", post(prune))
 }
 
-async fn build(
+pub(crate) async fn build(
     State(mut api): State<Api>,
     query: Query,
     headers: HeaderMap,
@@ -57,7 +51,8 @@ async fn build(
     }))
 }
 
-fn requests(
+/// Returns the messages of a build whose main context is the archive in `chunks`, if any.
+pub(crate) fn requests(
     spec: BuildSpec,
     chunks: BoxStream<'static, Vec<u8>>,
 ) -> impl Stream<Item = BuildRequest> + Send + 'static {

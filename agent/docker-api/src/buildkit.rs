@@ -18,6 +18,8 @@ mod push;
 mod remote_file;
 mod session;
 mod solve;
+#[cfg(test)]
+mod tests;
 mod worker;
 
 use std::io::Cursor;

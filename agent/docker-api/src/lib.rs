@@ -1,10 +1,11 @@
 //! The Docker Engine API, translated to Shoal's gRPC API.
 //!
 //! Handlers act only through a [`Transport`](shoal_rpc::client::Transport), so the native API
-//! authorizes and routes every call, and this crate keeps no state between requests. Of Shoal's
-//! crates it may depend on `shoal-proto`, `shoal-rpc`, `shoal-docker` and `shoal-deploy`.
+//! authorizes and routes every call. Only `buildkit` keeps state between requests. This crate may
+//! depend on the crates in `proto` and `compose`.
 
 mod build;
+mod buildkit;
 mod cancellation;
 mod containers;
 mod error;

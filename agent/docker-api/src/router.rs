@@ -8,12 +8,16 @@ use shoal_rpc::client::{Client, EXACT_CONTAINER_KEY, Transport};
 use tower::ServiceExt as _;
 
 use crate::Api;
+use crate::buildkit::BuildKit;
 use crate::error::{ApiError, Result};
 use crate::version::ApiVersion;
 
 /// The Docker Engine API as a request handler, independent of any connection.
 #[derive(Clone)]
-pub struct DockerApi(Router);
+pub struct DockerApi {
+    router: Router,
+    pub(crate) buildkit: Option<BuildKit>,
+}
 
 impl DockerApi {
     /// Creates a handler that has the permissions of `transport`.
@@ -22,6 +26,7 @@ impl DockerApi {
         let transport = crate::cancellation::cancel_on_drop(transport);
         let router = Router::new()
             .merge(crate::build::routes())
+            .merge(crate::buildkit::routes())
             .merge(crate::containers::routes())
             .merge(crate::files::routes())
             .merge(crate::images::routes())
@@ -34,15 +39,23 @@ impl DockerApi {
             .merge(crate::volumes::routes())
             .fallback(unknown_endpoint)
             .method_not_allowed_fallback(unknown_endpoint);
-        Self(router.with_state(Api {
-            client: Client::new(transport.with_metadata(EXACT_CONTAINER_KEY, "1")),
-        }))
+        let client = Client::new(transport.with_metadata(EXACT_CONTAINER_KEY, "1"));
+        Self { router: router.with_state(Api { client }), buildkit: None }
+    }
+
+    /// Creates a handler that also serves BuildKit's API, whose clients can occupy much memory.
+    pub(crate) fn with_buildkit(transport: Transport) -> Self {
+        let client = Client::new(crate::cancellation::cancel_on_drop(transport.clone()));
+        Self { buildkit: Some(BuildKit::new(client)), ..Self::new(transport) }
     }
 
     /// Serves one request.
-    pub async fn handle(self, request: Request) -> Response {
+    pub async fn handle(self, mut request: Request) -> Response {
+        if let Some(buildkit) = self.buildkit {
+            request.extensions_mut().insert(buildkit);
+        }
         let mut response = match strip_version(request) {
-            Ok(request) => self.0.oneshot(request).await.into_response(),
+            Ok(request) => self.router.oneshot(request).await.into_response(),
             Err(error) => error.into_response(),
         };
         let headers = response.headers_mut();
@@ -82,9 +95,6 @@ async fn unknown_endpoint(method: Method, uri: Uri) -> ApiError {
             return ApiError::not_found("plugin", &name.join("/"));
         }
         ["plugins", ..] => ("plugins", "use the built-in volume, network and log drivers"),
-        ["grpc" | "session"] => {
-            ("BuildKit's gRPC protocol", "set DOCKER_BUILDKIT=0, or use `ctl build`")
-        }
         ["containers", _, "checkpoints", ..] => {
             ("checkpoints", "use `docker commit` to save a container's files")
         }

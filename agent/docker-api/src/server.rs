@@ -1,4 +1,4 @@
-//! The HTTP/1.1 server on a Unix socket.
+//! The HTTP/1.1 server on a Unix socket. HTTP/2 connections are passed to BuildKit's API.
 
 mod hijack;
 mod peer;
@@ -38,10 +38,12 @@ const MAX_BUFFER_BYTES: usize = 128 << 10;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a client may keep sending after the last response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The start of an HTTP/2 connection (RFC 9113, section 3.4).
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2";
 
 /// Serves the Docker Engine API with the permissions of `transport`. Never returns. Dropping the
-/// future closes all connections. `role` only selects the resource limits, and `caller` names the
-/// socket's clients in logs.
+/// future closes all connections. `role` selects the resource limits and whether BuildKit's API is
+/// served. `caller` names the socket's clients in logs.
 pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole, caller: &str) {
     let (max_connections, limits) = match role {
         UserRole::Admin => (MAX_CONNECTIONS, None),
@@ -49,6 +51,8 @@ pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole,
     };
     // A socket that no client uses needs no routing table.
     let mut api = None;
+    let create_api: fn(Transport) -> DockerApi =
+        if role == UserRole::Admin { DockerApi::with_buildkit } else { DockerApi::new };
     let caller = Arc::<str>::from(caller);
     let mut connections = JoinSet::new();
     loop {
@@ -58,7 +62,7 @@ pub async fn serve(listener: UnixListener, transport: Transport, role: UserRole,
         };
         match accepted {
             Ok((stream, _)) => {
-                let api = api.get_or_insert_with(|| DockerApi::new(transport.clone())).clone();
+                let api = api.get_or_insert_with(|| create_api(transport.clone())).clone();
                 let (limits, caller) = (limits.clone(), Arc::clone(&caller));
                 connections.spawn(async move {
                     if let Err(error) = serve_connection(stream, api, limits, caller).await {
@@ -81,10 +85,12 @@ async fn serve_connection(
     caller: Arc<str>,
 ) -> io::Result<()> {
     let peer = Peer::new(&stream)?;
+    let buildkit = api.buildkit.clone();
     let (hijacker, mut hijacks) = mpsc::channel(1);
     let service = service_fn(move |request: http::Request<Incoming>| {
         let (api, limits, hijacker) = (api.clone(), limits.clone(), hijacker.clone());
-        let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
+        let upgrade = request.headers().get(http::header::UPGRADE);
+        let upgrade = upgrade.map(|protocol| if protocol == "h2c" { "h2c" } else { "tcp" });
         // The query is omitted, because it may contain secrets such as build arguments.
         let (method, path) = (request.method(), request.uri().path());
         let trace = RequestTrace::start(&format_args!("{method} {path}"), Some(&caller));
@@ -97,7 +103,7 @@ async fn serve_connection(
             };
             trace.finish(&response.status());
             if let Some(hijack) = Hijack::take(&mut response) {
-                let _ = hijacker.send((hijack, is_upgrade)).await;
+                let _ = hijacker.send((hijack, upgrade)).await;
                 // hyper must not write a response.
                 std::future::pending::<()>().await;
             }
@@ -111,10 +117,15 @@ async fn serve_connection(
         .title_case_headers(true)
         .max_buf_size(MAX_BUFFER_BYTES)
         .serve_connection(TokioIo::new(stream), service);
-    let (hijack, is_upgrade) = tokio::select! {
+    let (hijack, upgrade) = tokio::select! {
         biased;
         served = &mut connection => {
-            linger(connection.into_parts().io.into_inner()).await;
+            let parts = connection.into_parts();
+            if let Some(buildkit) = buildkit.filter(|_| parts.read_buf.starts_with(HTTP2_PREFACE)) {
+                buildkit.serve_grpc(parts.io.into_inner(), parts.read_buf).boxed().await;
+                return Ok(());
+            }
+            linger(parts.io.into_inner()).await;
             return served.map_err(io::Error::other);
         }
         Some(hijack) = hijacks.recv() => hijack,
@@ -122,7 +133,7 @@ async fn serve_connection(
     };
     drop(peer);
     let parts = connection.into_parts();
-    hijack.run(parts.io.into_inner(), parts.read_buf, is_upgrade).await
+    hijack.run(parts.io.into_inner(), parts.read_buf, upgrade).await
 }
 
 /// Discards the rest of a refused upload (RFC 9112, section 9.6). If the socket were closed at once,

@@ -23,6 +23,6 @@ pub(crate) fn routes() -> Router<Api> {
 }
 
 async fn ping() -> impl IntoResponse {
-    // Version 1 is the classic builder, which uses `POST /build`.
-    ([("builder-version", "1"), ("cache-control", "no-cache, no-store, must-revalidate")], "OK")
+    // Version 2 makes BuildKit's protocol the default of clients.
+    ([("builder-version", "2"), ("cache-control", "no-cache, no-store, must-revalidate")], "OK")
 }

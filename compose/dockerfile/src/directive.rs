@@ -11,7 +11,10 @@ use crate::diagnostic::{Diagnostic, Source, SourceLocation, truncated};
 pub(crate) enum DirectiveError {
     #[error("invalid escape character {0:?}: expected \\ or `")]
     Escape(String),
-    #[error("unsupported syntax {0}: only docker/dockerfile is supported")]
+    #[error(
+        "unsupported syntax {0}: only docker/dockerfile is supported; for another frontend, \
+         build with `docker buildx create --use` and `docker buildx build --load`"
+    )]
     Syntax(String),
     #[error("invalid check option {0:?}: expected skip=RULES, experimental=RULES or error=true")]
     CheckOption(String),
@@ -56,7 +59,7 @@ impl Directives {
             ("escape", "`") => self.escape = '`',
             ("escape", _) => return Err(DirectiveError::Escape(truncated(value))),
             ("check", _) => self.checks = Checks::parse(first)?,
-            _ if is_dockerfile(first) => self.syntax = Some(first.to_owned()),
+            _ if is_dockerfile_frontend(first) => self.syntax = Some(first.to_owned()),
             _ => return Err(DirectiveError::Syntax(truncated(first))),
         }
         Ok(())
@@ -65,7 +68,8 @@ impl Directives {
 
 /// Returns whether `image` is the standard Dockerfile frontend, such as `docker/dockerfile:1`, on
 /// any registry.
-fn is_dockerfile(image: &str) -> bool {
+#[must_use]
+pub fn is_dockerfile_frontend(image: &str) -> bool {
     let name = image.split('@').next().unwrap_or_default().rsplit('/').next().unwrap_or_default();
     matches!(name.split(':').next(), Some("dockerfile" | "dockerfile-upstream"))
 }

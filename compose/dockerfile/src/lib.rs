@@ -66,6 +66,7 @@ mod variables;
 
 pub use commit_changes::{ChangeError, apply_changes};
 pub use diagnostic::{Diagnostic, Errors, SourceLocation};
+pub use directive::is_dockerfile_frontend;
 pub use dockerignore::{Ignore, Matches, Pattern, PatternError};
 pub use expandable_string::Expandable;
 pub use expose::exposed_ports;

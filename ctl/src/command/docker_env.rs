@@ -32,19 +32,19 @@ impl DockerEnv {
     pub(super) fn run(&self, connection: &ConnectionArgs) -> anyhow::Result<()> {
         if self.unset {
             return output::line(match self.shell {
-                Shell::Sh => "unset DOCKER_HOST DOCKER_BUILDKIT",
-                Shell::Fish => "set -e DOCKER_HOST DOCKER_BUILDKIT",
+                Shell::Sh => "unset DOCKER_HOST",
+                Shell::Fish => "set -e DOCKER_HOST",
             });
         }
         let host = docker_host(&connection.target()?.hosts)?;
         output::lines(&match self.shell {
             Shell::Sh => format!(
-                "export DOCKER_HOST='{}'\nexport DOCKER_BUILDKIT=0\n\
+                "export DOCKER_HOST='{}'\n\
                  # To apply, run: eval \"$(ctl docker-env)\"",
                 host.replace('\'', r"'\''")
             ),
             Shell::Fish => format!(
-                "set -gx DOCKER_HOST '{}'\nset -gx DOCKER_BUILDKIT 0\n\
+                "set -gx DOCKER_HOST '{}'\n\
                  # To apply, run: ctl docker-env --shell fish | source",
                 host.replace('\\', r"\\").replace('\'', r"\'")
             ),

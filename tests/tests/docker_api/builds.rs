@@ -27,7 +27,7 @@ fn cli_builds_images() {
     }
     let agent = Agent::start();
     agent.import_busybox();
-    let docker = agent.docker();
+    let docker = agent.docker().classic();
     check_builds(&agent, &docker);
     context_cannot_reach_host_files(&agent, &docker);
     disconnect_cancels_the_build(&agent, &docker);
@@ -117,7 +117,7 @@ fn context_cannot_reach_host_files(agent: &Agent, docker: &DockerCli) {
     }
 }
 
-fn disconnect_cancels_the_build(agent: &Agent, docker: &DockerCli) {
+pub(crate) fn disconnect_cancels_the_build(agent: &Agent, docker: &DockerCli) {
     let seconds = format!("9{}", agent.pid());
     let file = agent.file("endless", &format!("FROM busybox\nRUN [\"sleep\", \"{seconds}\"]\n"));
     let mut build = docker.command(&["build", "-"]);

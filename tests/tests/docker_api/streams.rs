@@ -141,7 +141,7 @@ fn rejects_bad_requests(agent: &Agent, docker: &DockerCli) {
         ("GET", "/containers/box/archive?path=/none", "", 404, "Could not find the file"),
         ("POST", "/containers/box/exec", "{", 400, "invalid JSON"),
         ("POST", "/containers/cat/exec", r#"{"cmd":"id"}"#, 409, "is not running"),
-        ("POST", "/session", "", 501, "DOCKER_BUILDKIT=0"),
+        ("POST", "/session", "", 400, "Upgrade: h2c"),
     ] {
         let response = docker.request(method, path, body);
         assert!(response.0 == status && response.1.contains(phrase), "{path}: {response:?}");

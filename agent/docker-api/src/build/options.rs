@@ -14,8 +14,8 @@ use crate::request::{Document, Query};
 
 /// Unsupported parameters, each with the values that select the default and with the alternative.
 const UNSUPPORTED: &[(&str, &[&str], &str)] = &[
-    ("version", &["1"], "it selects BuildKit, so set DOCKER_BUILDKIT=0 or use `ctl build`"),
-    ("outputs", &["null", "[]"], "use `ctl build --output`"),
+    ("version", &["1"], "use version 1 or 2"),
+    ("outputs", &["null", "[]"], "build with version=2"),
     ("squash", &["0", "false"], "copy the files into a final stage with COPY --from"),
     ("securityopt", &[], "use RUN --security=insecure with `ctl build --allow`"),
     ("isolation", &["default"], "use the default isolation"),
@@ -29,7 +29,7 @@ struct Ulimit {
     hard: i64,
 }
 
-pub(super) fn spec(query: &Query, headers: &HeaderMap) -> Result<BuildSpec> {
+pub(crate) fn spec(query: &Query, headers: &HeaderMap) -> Result<BuildSpec> {
     for (name, defaults, alternative) in UNSUPPORTED {
         if let Some(value) = query.get(name)
             && !defaults.iter().any(|default| value.eq_ignore_ascii_case(default))
@@ -82,7 +82,7 @@ fn limits(query: &Query) -> Result<Option<v1::ContainerLimits>> {
 }
 
 /// Decodes a parameter that holds a JSON list or map.
-fn json<T: DeserializeOwned>(query: &Query, name: &str) -> Result<T> {
+pub(crate) fn json<T: DeserializeOwned>(query: &Query, name: &str) -> Result<T> {
     let value = Document::parse(query.string(name).as_bytes()).and_then(|json| json.decode());
     value.map_err(|error| ApiError::bad_request(format!("parameter {name:?}: {error}")))
 }
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn refuses_options_that_it_cannot_apply() {
-        for query in ["version=2", "isolation=hyperv", "squash=1"] {
+        for query in ["version=3", "isolation=hyperv", "squash=1"] {
             assert_eq!(parse(query).unwrap_err().status, 501, "{query}");
         }
         assert_eq!(parse("labels=[").unwrap_err().status, 400);

@@ -163,9 +163,9 @@ impl Options {
                 return Err(unsupported(&format!("the build option {key}"), "omit it"));
             }
             // These options are read elsewhere, or only describe the build.
-            "context" | "contextkey" | "dockerfilekey" | "local-sessionid" | "sharedkey" | "vcs"
-            | "source" | "cmdline" | "requestid" | "cache-imports" | "frontend.caps" | "input"
-            | "input-metadata" => {}
+            "context" | "contextkey" | "dockerfilekey" | "local-sessionid" | "sharedkey"
+            | "vcs" | "source" | "cmdline" | "requestid" | "cache-imports" | "frontend.caps"
+            | "input" | "input-metadata" => {}
             _ if LIMITS.contains(&key) => {}
             // BuildKit ignores unknown options, so a future client may send one with every build.
             _ => self.warnings.push(format!("the unknown build option {key} has no effect")),

@@ -83,7 +83,17 @@ impl Job {
         let session = buildkit.session(&request.session).await?;
         let (buildkit, reporter) = (buildkit.clone(), reporter.clone());
         let (image, is_built) = Default::default();
-        Ok(Self { buildkit, spec, session, contexts, outputs, reporter, definition, image, is_built })
+        Ok(Self {
+            buildkit,
+            spec,
+            session,
+            contexts,
+            outputs,
+            reporter,
+            definition,
+            image,
+            is_built,
+        })
     }
 
     /// Builds and stores the image once, for the outputs and for all dependent targets.

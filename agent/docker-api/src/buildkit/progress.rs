@@ -155,7 +155,8 @@ impl NativeSteps {
             self.transfers.insert(step.number, (step.current_bytes, step.total_bytes));
         }
         let bytes = self.transfers.get(&step.number);
-        let statuses = Vec::from_iter(bytes.map(|&(current, total)| status(&vertex, current, total)));
+        let statuses =
+            Vec::from_iter(bytes.map(|&(current, total)| status(&vertex, current, total)));
         let message = StatusResponse { vertexes: vec![vertex], statuses, ..Default::default() };
         self.reporter.send(message).await;
     }

@@ -71,8 +71,8 @@ pub(super) async fn prune(
     let removed = client.builds.prune_build_cache(request).await?.into_inner().removed;
     // The list has the short IDs of steps.
     let mut before: BTreeMap<_, _> =
-        before.into_iter().map(|record| (short_digest(&record.id).to_owned(), record)).collect();
-    Ok(removed.iter().filter_map(|id| before.remove(short_digest(id))).collect())
+        before.into_iter().map(|record| (short_digest(&record.id), record)).collect();
+    Ok(removed.iter().filter_map(|id| before.remove(&short_digest(id))).collect())
 }
 
 fn refuse_filters(filters: &[String]) -> Result<(), Status> {

@@ -1,4 +1,4 @@
-//! Takes a connection over from HTTP for attach and exec.
+//! Takes a connection over from HTTP for attach, exec and BuildKit's API.
 //!
 //! hyper's upgrades are not sufficient, because dockerd also hijacks the connection after a `200`
 //! response if the request has no `Upgrade` header.
@@ -51,11 +51,11 @@ impl Hijack {
         self,
         mut stream: UnixStream,
         early_input: Bytes,
-        is_upgrade: bool,
+        upgrade: Option<&str>,
     ) -> io::Result<()> {
-        let status = match is_upgrade {
-            true => "101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp",
-            false => "200 OK",
+        let status = match upgrade {
+            Some(protocol) => format!("101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: {protocol}"),
+            None => "200 OK".to_owned(),
         };
         let head = format!("HTTP/1.1 {status}\r\nContent-Type: {}\r\n\r\n", self.content_type);
         let peer = Peer::new(&stream)?;

@@ -225,6 +225,13 @@ impl Index {
         ranked.min().map(|(_, _, id)| id.clone())
     }
 
+    /// Returns the stored image of the index `top` that best matches `platform`.
+    pub(crate) fn variant_in_index(&self, top: &Digest, platform: &Platform) -> Option<Digest> {
+        let listed = self.images.iter().filter(|(_, image)| image.documents.contains(top));
+        let ranked = listed.filter_map(|(id, image)| Some((platform.rank(&image.platform)?, id)));
+        ranked.min().map(|(_, id)| id.clone())
+    }
+
     /// Returns whether the manifest or index `top` was pulled or pushed under any name.
     pub(crate) fn is_published(&self, top: &Digest) -> bool {
         self.pulled.keys().any(|name| name.ends_with(top.as_str()))

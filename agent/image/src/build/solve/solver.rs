@@ -273,8 +273,14 @@ impl Solver {
             return Err(ImageError::OtherStack { image: name.to_owned(), grant: repository, user });
         }
         let (store, _permit) = (&self.store, self.fetches.acquire().await);
-        let known = if self.spec.pull { None } else { store.catalog.current().find_exact(name) };
-        let variant = || store.catalog.current().variant(&name.parse().ok()?, platform);
+        // A bare digest names a local image, such as the result of another bake target.
+        let digest = name.parse::<Digest>().ok();
+        let must_pull = self.spec.pull && digest.is_none();
+        let known = if must_pull { None } else { store.catalog.current().find_exact(name) };
+        let variant = || match &digest {
+            Some(index) => store.catalog.current().variant_in_index(index, platform),
+            None => store.catalog.current().variant(&name.parse().ok()?, platform),
+        };
         let known = known.map(|id| variant().unwrap_or(id));
         let platform_of = |id| Some(store.catalog.current().images.get(id)?.platform.clone());
         let own = known.as_ref().and_then(platform_of);
