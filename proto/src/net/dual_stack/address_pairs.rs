@@ -37,7 +37,7 @@ impl AddressPairs {
     /// Returns an error if an address is outside its subnet, appears in two pairs, or is the IPv6
     /// gateway.
     pub fn from_spec(spec: &NetworkSpec) -> Result<Self, DualStackError> {
-        let mut pairs = BTreeMap::new();
+        let mut pairs = BTreeMap::<Ipv4Addr, Ipv6Addr>::new();
         let empty = Self { range: super::range(spec)?, ..Self::default() };
         let Some(one) = spec.pairs.first() else { return Ok(empty) };
         let Some((subnet, subnet6)) =
