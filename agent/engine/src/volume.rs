@@ -96,8 +96,8 @@ pub enum VolumeError {
     Missing(String),
     #[error("volume {0} already exists; delete it and its data with \"ctl volume rm {0}\"")]
     Exists(String),
-    #[error("cannot copy {}: {error}", path.display())]
-    HostCopy { path: PathBuf, error: io::Error },
+    #[error("{0}")]
+    HostCopy(io::Error),
     #[error("volume {name} is in use by {}; remove those containers first", users.join(", "))]
     InUse { name: String, users: Vec<String> },
     #[error("{}: {source}", path.display())]

@@ -109,7 +109,7 @@ fn volume(error: &VolumeError, message: String) -> Status {
         | VolumeError::Copy(_)
         | VolumeError::Changed(_) => Status::failed_precondition(message),
         VolumeError::Exists(_) => Status::already_exists(message),
-        VolumeError::Files { .. } | VolumeError::HostCopy { .. } | VolumeError::Mount { .. } => {
+        VolumeError::Files { .. } | VolumeError::HostCopy(_) | VolumeError::Mount { .. } => {
             Status::unknown(message)
         }
     }

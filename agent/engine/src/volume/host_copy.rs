@@ -72,7 +72,7 @@ impl<'a> HostCopy<'a> {
                 _ => Ok(mirror),
             }
         };
-        let mirror = prepare().map_err(failed(source))?;
+        let mirror = prepare().map_err(VolumeError::HostCopy)?;
         Ok(Self { volumes, name: name.to_owned(), source: source.to_owned(), mirror, dir })
     }
 
@@ -83,7 +83,7 @@ impl<'a> HostCopy<'a> {
             fs::write(self.dir.0.join(TARGET), serde_json::to_vec(target)?)?;
             fs::write(self.dir.0.join(KEPT), "")
         };
-        write().map_err(failed(&self.source))
+        write().map_err(VolumeError::HostCopy)
     }
 
     /// Copies while the source may change, until the copy no longer gains on the writers.
@@ -92,7 +92,7 @@ impl<'a> HostCopy<'a> {
         loop {
             let elapsed = SafeDir::from_path(&self.source)
                 .and_then(|source| self.mirror.approach(&source, check))
-                .map_err(failed(&self.source))?;
+                .map_err(VolumeError::HostCopy)?;
             if elapsed < SHORT_PASS || elapsed > previous / 2 {
                 return Ok(self);
             }
@@ -109,7 +109,7 @@ impl<'a> HostCopy<'a> {
             rustix::fs::syncfs(&copy)?;
             check()
         };
-        complete().map_err(failed(&self.source))?;
+        complete().map_err(VolumeError::HostCopy)?;
         let (volumes, name) = (self.volumes, &self.name);
         let _changing = volumes.changing();
         check_name(volumes, name)?;
@@ -127,10 +127,6 @@ fn check_name(volumes: &Volumes, name: &str) -> Result<(), VolumeError> {
         true => Err(VolumeError::Exists(name.to_owned())),
         false => volumes.check_not_held(name),
     }
-}
-
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
-    move |error| VolumeError::HostCopy { path: path.to_owned(), error }
 }
 
 #[cfg(test)]
