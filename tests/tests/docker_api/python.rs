@@ -1,9 +1,8 @@
-//! Runs the tests in `python/`, which use docker-py and Testcontainers.
+//! Runs the tests in `python/`, which use docker-py, Testcontainers and raw requests.
 
 use shoal_tests::{Agent, Output, Registry, serial_guard, skip, test_artifact};
 
 fn run(script: &str, agent: &Agent, args: &[&str]) {
-    agent.import_busybox();
     let (docker, mut python) = (agent.docker(), agent.on_node("timeout"));
     docker.configure(&mut python);
     python.env("PYTHONPATH", test_artifact("python-docker")).env("HOME", agent.dir());
@@ -20,6 +19,7 @@ fn docker_py_works() {
     }
     let (agent, mut registry) = (Agent::start(), Registry::new());
     registry.serve_with_auth(&agent.host);
+    agent.import_busybox();
     run("test_docker_py.py", &agent, &[registry.address()]);
 }
 
@@ -29,5 +29,18 @@ fn testcontainers_works() {
     if skip() {
         return;
     }
-    run("test_testcontainers.py", &Agent::start(), &[]);
+    let agent = Agent::start();
+    agent.import_busybox();
+    run("test_testcontainers.py", &agent, &[]);
+}
+
+#[test]
+fn raw_responses_match_those_recorded_from_dockerd() {
+    let _permit = serial_guard();
+    if skip() {
+        return;
+    }
+    let (agent, mut registry) = (Agent::start(), Registry::new());
+    registry.serve_with_auth(&agent.host);
+    run("responses/main.py", &agent, &[registry.address()]);
 }

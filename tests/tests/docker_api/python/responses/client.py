@@ -10,6 +10,7 @@ import time
 import urllib.parse
 
 TIMEOUT_SECONDS = 90
+ARCHIVE_TYPES = ["application/x-tar", "application/octet-stream"]
 
 
 def archive(files):
@@ -59,7 +60,7 @@ class Client:
         if data:
             answer["type"] = kind
             if kind != "application/json":
-                answer["body"] = data if kind == "application/x-tar" else data.decode("latin-1")
+                answer["body"] = data if kind in ARCHIVE_TYPES else data.decode()
             elif lines and response.status == 200:
                 answer["body"] = [json.loads(line) for line in data.splitlines()]
             else:

@@ -34,24 +34,27 @@ is_variable = glob("""
     swarm/inspect.body.* nodes/*.{Description.*,Addr}
     *.{Size,size,SizeRw,SizeRootFs,LayersSize,SpaceReclaimed,Index,time,timeNano,mtime}
     {*/list/*,df/*,images/history*}.Created {images/*,distribution*}.{Architecture,architecture}
-    *.{message,error,Message,Err}
+    containers/inspect/host-*.Hostname *.{message,error,Message,Err}
 """)
 # For these, it also matters whether they are empty or zero.
-is_variable_if_set = glob("*.{Pid,PID,IPPrefixLen,LogPath,SandboxKey}")
+is_variable_if_set = glob("*.{Pid,PID,IPPrefixLen,LogPath,SandboxKey,GraphDriver.Data.*}")
 # These are lists or maps whose entries depend on the host.
 is_opaque = glob("""
     info.body.{DriverStatus,SecurityOptions,Runtimes,CDISpecDirs,RegistryConfig.*}
     info.body.Plugins.{Volume,Network,Log} *.memory_stats.stats
 """)
 # These lists vary in length, so only the first entry is compared.
-is_sampled = glob("version.body.Components *.Engine.Plugins")
+is_sampled = glob("version.body.Components *.Engine.Plugins *.DefaultAddrPool")
 # dockerd builds these lists from maps.
-is_unordered = glob("containers/*.body{,[]}.{Mounts,Ports} */prune/*Deleted df/*.Volumes")
+is_unordered = glob("containers/*.body{,[]}.Ports */prune/*Deleted df/*.Volumes")
+is_mount_list = glob("containers/*.body{,[]}.Mounts")
 
 
 def normalize(value, path):
     if isinstance(value, (dict, list)) and is_opaque(path):
         return f"<{type(value).__name__}>"
+    if value and is_mount_list(path):
+        value = {mount["Destination"]: mount for mount in value}
     if isinstance(value, dict):
         items = ((normalize(key, ""), item) for key, item in value.items())
         return {key: normalize(item, f"{path}.{key}") for key, item in items}

@@ -105,7 +105,8 @@ def empty(call):
 
 def images(call, registry):
     busybox = pathlib.Path(shutil.which("busybox")).read_bytes()
-    root = archive({"bin/busybox": busybox, "bin/sh": "busybox", "bin/sleep": "busybox"})
+    links = {"bin/sh": "busybox", "bin/sleep": "busybox"}
+    root = archive({"bin/busybox": busybox, **links, "etc/passwd": b"root:x:0:0::/:/bin/sh\n"})
     call("images/import", "POST /images/create?fromSrc=-&repo=base&tag=1", root, select=list)
     context = archive({"Dockerfile": DOCKERFILE})
     call("build/full", "POST /build?t=full:1", context, select=lambda all: all[-3:])
@@ -151,7 +152,8 @@ def networks_and_volumes(call):
             call(f"{kind}/inspect/{name}", f"GET /{kind}/{name}")
         call(f"{kind}/list/full", f"GET /{kind}?{filters(label='a')}")
         call(f"{kind}/create/again", f"POST /{kind}/create", {"Name": "minimal"})
-    call("volumes/create/anonymous", "POST /volumes/create", {})
+    unnamed = call("volumes/create/anonymous", "POST /volumes/create", {})
+    call.send(f"DELETE /volumes/{unnamed['Name']}")
     for name in ["bridge", "host", "none"]:
         call(f"networks/inspect/{name}", f"GET /networks/{name}")
 

@@ -54,7 +54,7 @@ def full_service(secret, config):
         "DNSConfig": {"Nameservers": ["192.0.2.53"]}, "Privileges": {"NoNewPrivileges": True},
         "Healthcheck": {"Test": ["CMD", "sh"], "Interval": SECOND},
         "Secrets": [{"File": file, "SecretID": secret, "SecretName": "full"}],
-        "Configs": [{"File": {**file, "Name": "g"}, "ConfigID": config, "ConfigName": "full"}],
+        "Configs": [{"File": file, "ConfigID": config, "ConfigName": "full"}],
         "Mounts": [
             {"Type": "bind", "Source": "/usr", "Target": "/a", "ReadOnly": True,
              "BindOptions": {"Propagation": "rslave"}},
@@ -66,7 +66,7 @@ def full_service(secret, config):
         ],
     }
     task = {
-        "ForceUpdate": 1, "Networks": [{"Target": "cluster", "Aliases": ["a"]}],
+        "ForceUpdate": 1, "Networks": [{"Target": "back", "Aliases": ["a"]}],
         "LogDriver": {"Name": "json-file", "Options": {"max-size": "1m"}},
         "RestartPolicy": {"Condition": "on-failure", "Delay": SECOND, "MaxAttempts": 2,
                           "Window": SECOND},
@@ -77,7 +77,7 @@ def full_service(secret, config):
                       "Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.a"}}],
                       "Platforms": [{"Architecture": "amd64", "OS": "linux"}]},
     }
-    ports = [{"Name": "p", "TargetPort": 80, "PublishedPort": 8081},
+    ports = [{"Name": "p", "TargetPort": 80, "PublishedPort": 8081, "PublishMode": "host"},
              {"Protocol": "udp", "TargetPort": 53, "PublishMode": "host"}]
     return service(container, task, Labels=LABELS, UpdateConfig=rollout, RollbackConfig=rollout,
                    EndpointSpec={"Ports": ports})
@@ -89,9 +89,9 @@ def service(container, task, **spec):
 
 
 def services(call):
-    call("networks/create/overlay", "POST /networks/create", {"Name": "cluster", "Driver": "overlay"})
-    call.until("GET /networks/cluster", lambda it: it["IPAM"]["Config"])
-    call("networks/inspect/overlay", "GET /networks/cluster")
+    call("networks/create/overlay", "POST /networks/create", {"Name": "back", "Driver": "overlay"})
+    call.until("GET /networks/back", lambda it: it["IPAM"]["Config"])
+    call("networks/inspect/overlay", "GET /networks/back")
     script = ["sh", "-c", "trap exit TERM; echo out; sleep 999 & wait"]
     zero = {"Replicated": {"Replicas": 0}}
     empty = service(
@@ -102,7 +102,7 @@ def services(call):
         {"Healthcheck": {"Test": ["NONE"]}},
         {"RestartPolicy": {"Condition": "any", "Delay": 0, "MaxAttempts": 0, "Window": 0},
          "Resources": {"Limits": {"Pids": 5}}, "LogDriver": {"Name": "json-file"},
-         "Networks": [{"Target": "cluster"}]},
+         "Networks": [{"Target": "back"}]},
         Mode=zero, UpdateConfig={"Parallelism": 1}, EndpointSpec={"Mode": "dnsrr"})
     nowhere = {"Placement": {"Constraints": ["node.labels.a==c"]}}
     for name, body, state in [
