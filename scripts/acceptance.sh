@@ -5,6 +5,10 @@ cd "$(dirname "$0")/.."
 . scripts/common.sh
 
 need_docker_clients
+pip_install ansible tests/tests/acceptance/ansible/requirements.txt
+# The other collections take half a gigabyte.
+find target/test-images/ansible/ansible_collections -mindepth 2 -maxdepth 2 -type d \
+    ! -name docker ! -name 'library_inventory*' -exec rm -r {} +
 # Some scenarios also run on Docker Compose. Debian 12 packages only version 1.
 mkdir -p target/compose/bin
 ln -sf "$PWD/target/test-images/docker-clients/bin/docker-compose" target/compose/bin

@@ -1,6 +1,7 @@
 //! Long scenarios with real third-party software. `make acceptance` runs them, so each is marked
 //! `#[ignore = "make acceptance"]`.
 
+mod ansible;
 mod backup_faults;
 mod backup_pauses;
 mod backup_repositories;

@@ -16,6 +16,7 @@ use shoal_proto::v1::{
 use shoal_rpc::client::Client;
 use tonic::Status;
 
+use super::settings::MISSED_HEARTBEATS;
 use crate::Api;
 
 /// The kinds of cluster events that Docker has.
@@ -25,6 +26,7 @@ pub(super) async fn describe(client: &mut Client) -> Result<Value, Status> {
     let cluster = client.control.get_cluster(GetClusterRequest {}).await?.into_inner();
     let spec = cluster.spec.unwrap_or_default();
     let created = rfc3339(&cluster.created_at.unwrap_or_default());
+    let heartbeat = std_duration(&spec.node_down_after.unwrap_or_default()) / MISSED_HEARTBEATS;
     let validity = std_duration(&spec.certificate_validity.unwrap_or_default());
     Ok(json!({
         "ID": cluster.id,
@@ -34,15 +36,19 @@ pub(super) async fn describe(client: &mut Client) -> Result<Value, Status> {
         "Spec": {
             "Name": "default",
             "Labels": {},
-            "Orchestration": {},
-            "Raft": {},
-            "Dispatcher": {},
+            "Orchestration": { "TaskHistoryRetentionLimit": 5 },
+            "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 },
+            "Dispatcher": { "HeartbeatPeriod": i64::try_from(heartbeat.as_nanos()).ok() },
             "CAConfig": { "NodeCertExpiry": i64::try_from(validity.as_nanos()).ok() },
             "TaskDefaults": {},
             "EncryptionConfig": { "AutoLockManagers": spec.autolock },
         },
         "TLSInfo": { "TrustRoot": cluster.root_pem },
         "RootRotationInProgress": !cluster.next_root_pem.is_empty(),
+        // Zero values stand for the defaults.
+        "DefaultAddrPool": null,
+        "SubnetSize": 0,
+        "DataPathPort": 0,
     }))
 }
 

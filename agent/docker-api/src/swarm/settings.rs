@@ -26,7 +26,7 @@ use crate::response::Json;
 /// Replaces the join tokens for viewers, whose dashboards need the rest of the response.
 const HIDDEN_TOKEN: &str = "(hidden: requires the admin role)";
 /// The number of missed heartbeats after which Swarm marks a node as down.
-const MISSED_HEARTBEATS: u32 = 3;
+pub(super) const MISSED_HEARTBEATS: u32 = 3;
 
 pub(super) fn routes() -> Router<Api> {
     Router::new()

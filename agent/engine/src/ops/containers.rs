@@ -346,6 +346,10 @@ impl ContainerOps {
             Target::Task(task) => inspect::inspect_task(self.node(), &task).await,
         };
         inspect::add_compose_names(&self.standalone, found.summary.as_mut_slice());
+        let etc_dir = self.node().etc_dir(&found.summary().id);
+        if etc_dir.exists() {
+            found.etc_dir = etc_dir.display().to_string();
+        }
         found.exec_ids = self.exec_instances.unfinished(&found.summary().id);
         if let Some(summary) = found.summary.as_mut().filter(|_| request.sizes) {
             inspect::add_size(self.node(), summary, &caller).await;

@@ -48,6 +48,15 @@ const ENDPOINT: Rules<'_> = &[
 pub fn container(found: &InspectContainerResponse) -> Json {
     let mut shown = encode(inspect_json::container(found, IdForm::Docker).to_json(), CONTAINER);
     host_config(&mut shown["HostConfig"], found);
+    if !found.summary().task_id.is_empty() {
+        apply(&mut shown, &[("HostConfig", NullIfEmpty, "Devices Dns DnsOptions DnsSearch")]);
+        if shown["HostConfig"]["Ulimits"].is_null() {
+            shown["HostConfig"]["Ulimits"] = json!([]);
+        }
+        shown["HostConfig"]["Isolation"] = json!("default");
+        shown["Config"]["AttachStdout"] = json!(false);
+        shown["Config"]["AttachStderr"] = json!(false);
+    }
     mounts(&mut shown);
     volume_modes(&mut shown, found.summary());
     let settings = &mut shown["NetworkSettings"];
@@ -75,9 +84,6 @@ fn host_config(shown: &mut Json, found: &InspectContainerResponse) {
     let sent: Json = serde_json::from_str(&found.config().docker_settings).unwrap_or_default();
     for (name, empty) in sent["Empty"].as_object().into_iter().flatten() {
         shown[name] = empty.clone();
-    }
-    if !found.summary().task_id.is_empty() {
-        apply(shown, &[("", NullIfEmpty, "Devices Dns DnsOptions DnsSearch")]);
     }
     let spec = found.config().spec();
     if !spec.privileged && spec.security.iter().all(|one| !one.starts_with("systempaths")) {

@@ -131,7 +131,8 @@ fn network_settings(found: &InspectContainerResponse, published: &[PortSpec], pi
         all.map(|one| (one.name.clone(), endpoint(one, found.summary()))).collect();
     for (network, wanted) in listed.iter().zip(&found.config().networks) {
         if let Some(Value::Struct(fields)) = networks.get_mut(&network.name) {
-            fields.extend(mapping::network::show(wanted, found.summary()));
+            let hostname = &found.config().spec().hostname;
+            fields.extend(mapping::network::show(wanted, found.summary(), hostname));
         }
     }
     object! {

@@ -137,6 +137,7 @@ impl Endpoint {
 pub(crate) fn show(
     wanted: &ContainerNetwork,
     container: &ContainerSummary,
+    hostname: &str,
 ) -> [(&'static str, Value); 5] {
     let interface = wanted.interface.clone().unwrap_or_default();
     let options = interface::options(&interface).into_iter();
@@ -152,11 +153,15 @@ pub(crate) fn show(
     };
     let aliases = wanted.aliases.iter().filter(|alias| **alias != container.name);
     let names = [&container.name].into_iter().chain(aliases).map(String::as_str);
+    let mut names: Vec<&str> = names.chain(container.id.get(..12)).collect();
+    if !hostname.is_empty() && !names.contains(&hostname) {
+        names.push(hostname);
+    }
     [
         ("IPAMConfig", if is_dynamic { Value::NIL } else { addresses }),
         ("Links", Value::list_or_null(wanted.links.clone())),
         ("GwPriority", interface.gateway_priority.into()),
         ("DriverOpts", Value::Map(options.collect())),
-        ("DNSNames", names.chain(container.id.get(..12)).collect::<Vec<_>>().into()),
+        ("DNSNames", names.into()),
     ]
 }
