@@ -87,6 +87,16 @@ check red &
 check tan
 wait $!
 
+# --no-cache transfers every file.
+touch -r src/large ../time
+head -c 3000000 /dev/urandom >../large
+dockerfile 'FROM scratch' 'COPY src/large /'
+build .
+cat ../large >src/large
+touch -r ../time src/large
+build --no-cache .
+cmp src/large ../out/large
+
 # An archive on stdin is a context.
 tar -czC ../red/app . | build -
 cmp ../red/app/file ../out/file

@@ -81,6 +81,7 @@ struct Build {
     contexts: BTreeMap<String, ClientContext>,
     /// The ignore file of the main context.
     ignore: Option<String>,
+    no_cache: bool,
     inputs: BuildInputs,
     updates: Streaming<BuildProgress>,
     /// The tasks that serve the builder's requests. If one fails, the build fails.
@@ -117,6 +118,7 @@ impl Build {
         spec.on_demand = true;
         let (sender, requests) = mpsc::channel(BACKLOG);
         let (inputs, ignore) = (BuildInputs(sender), spec.ignore.clone());
+        let no_cache = spec.no_cache;
         inputs.send(Part::Spec(spec)).await;
         let updates = client.builds.build(ReceiverStream::new(requests)).await?.into_inner();
         let mut tasks = JoinSet::new();
@@ -133,6 +135,7 @@ impl Build {
             session,
             contexts,
             ignore,
+            no_cache,
             inputs,
             updates,
             tasks,
@@ -164,7 +167,8 @@ impl Build {
                 Some(Progress::Input(request)) => self.provide(request.id, request.input)?,
                 Some(Progress::CachedFiles(files)) => {
                     if let Some(transfer) = self.transfers.remove(&files.context) {
-                        let _ = transfer.send(files.bits);
+                        // `--no-cache` also finds a change that kept the size and mtime.
+                        let _ = transfer.send(if self.no_cache { Vec::new() } else { files.bits });
                     }
                 }
                 Some(Progress::Ssh(request)) => {
