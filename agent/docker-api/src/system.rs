@@ -24,5 +24,12 @@ pub(crate) fn routes() -> Router<Api> {
 
 async fn ping() -> impl IntoResponse {
     // Version 2 makes BuildKit's protocol the default of clients.
-    ([("builder-version", "2"), ("cache-control", "no-cache, no-store, must-revalidate")], "OK")
+    (
+        [
+            ("builder-version", "2"),
+            ("cache-control", "no-cache, no-store, must-revalidate"),
+            ("pragma", "no-cache"),
+        ],
+        "OK",
+    )
 }

@@ -15,6 +15,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 
 use super::Peer;
+use crate::response::Framing;
 
 /// How long output is held back for the client to read the response headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +58,9 @@ impl Hijack {
             Some(protocol) => format!("101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: {protocol}"),
             None => "200 OK".to_owned(),
         };
-        let head = format!("HTTP/1.1 {status}\r\nContent-Type: {}\r\n\r\n", self.content_type);
+        // Without an upgrade, dockerd calls even a multiplexed stream raw.
+        let content_type = upgrade.map_or(Framing::Raw.content_type(), |_| self.content_type);
+        let head = format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n\r\n");
         let peer = Peer::new(&stream)?;
         peer.next_edge().await;
         stream.write_all(head.as_bytes()).await?;
