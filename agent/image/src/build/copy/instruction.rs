@@ -156,7 +156,7 @@ impl CopyRequest {
         }
         // With `--parents`, the destination is created even if no source matched.
         if self.parents && plan.items.is_empty() && self.heredocs.is_empty() {
-            plan.create_dir(destination, self.options.owner.unwrap_or((0, 0)))?;
+            plan.create_dir(destination, self.options.owner)?;
         }
         for (name, text) in &self.heredocs {
             plan.add_text(name, text, destination, &self.options)?;
