@@ -75,8 +75,8 @@ pub(super) async fn on_node(standalone: &StandaloneContainers) -> Vec<Finding> {
 }
 
 async fn lease(standalone: &StandaloneContainers, id: &str) -> anyhow::Result<Probe> {
-    let (address, applied) = standalone.lease_address(id)?;
-    applied.await??;
+    let address = standalone.lease_address(id, None).await?[0].address;
+    standalone.require_network().await?;
     Ok(Probe { id: id.to_owned(), address, dir: standalone.node().files_dir(id) })
 }
 
