@@ -120,7 +120,12 @@ fn keep_if(shown: &mut Json, path: &str, name: &str, is_kept: bool) {
 pub fn task(task: &Task, networks: &[Network]) -> Json {
     let mut shown = inspect_json::task(task).to_json();
     encode_task_spec(&mut shown["Spec"], task.spec(), false);
-    keep_if(&mut shown, "Status", "ContainerStatus", !task.status().container_id.is_empty());
+    if task.status().container_id.is_empty() {
+        apply(
+            &mut shown["Status"],
+            &[("", Omit, "ContainerStatus"), ("PortStatus", Omit, "Ports")],
+        );
+    }
     for (index, attached) in task.networks.iter().enumerate() {
         if let Some(network) = networks.iter().find(|one| one.id == attached.network_id) {
             shown["NetworksAttachments"][index]["Network"] =
