@@ -15,7 +15,7 @@ const PROJECT: &str = "services:
     ports: ['8080:80']
     volumes: ['data:/data', /anonymous]
 volumes:
-  data:
+  data: {external: true, name: shop_data}
 ";
 
 #[test]

@@ -51,7 +51,7 @@ pub(crate) struct Migrate {
     /// Project to move; omit it to list the projects
     project: Option<String>,
 
-    /// Show the plan and change nothing; exit with 1 if the plan has errors
+    /// Show the plan and change nothing; exit with 1 if the migration would be refused
     #[arg(long, requires = "project")]
     dry_run: bool,
 

@@ -73,9 +73,9 @@ pub(super) async fn restore(docker: &Docker, containers: &[Original]) -> anyhow:
                 sleep(POLL_INTERVAL).await;
             }
         }
-        for container in &level {
-            errors.extend(start(docker, &container.name).await.err());
-        }
+        let starts: JoinSet<_> =
+            level.iter().map(|one| start(docker.clone(), one.name.clone())).collect();
+        errors.extend(starts.join_all().await.into_iter().filter_map(Result::err));
         previous = level;
     }
     errors.iter().for_each(output::print_error);
@@ -88,7 +88,7 @@ async fn is_starting(docker: &Docker, name: &str) -> bool {
     found["State"]["Running"] == true && found["State"]["Health"]["Status"] == "starting"
 }
 
-async fn start(docker: &Docker, name: &str) -> anyhow::Result<()> {
+async fn start(docker: Docker, name: String) -> anyhow::Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         match docker.post(&format!("/containers/{name}/start"), None).await {

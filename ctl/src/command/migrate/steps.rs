@@ -195,7 +195,11 @@ impl<'a> Migration<'a> {
 
     async fn deploy(&mut self) -> anyhow::Result<()> {
         output::note(format!("Deploying stack {} with its ports closed", self.project));
-        let loaded = &mut self.survey.as_mut().context("no plan")?.loaded;
+        let Survey { plan, loaded, .. } = self.survey.as_mut().context("no plan")?;
+        let external = loaded.stack.spec.volumes.iter().filter(|volume| volume.external);
+        for volume in external.filter(|volume| plan.copies.contains_key(&volume.name)) {
+            volumes::await_report(&self.client, &self.info.node_id, &volume.name).await?;
+        }
         let state = DeployState::fetch(self.client.clone(), self.project.to_owned()).await?;
         let options = survey::deploy_options(&self.info);
         // The plan has shown the notices and warnings.

@@ -176,13 +176,17 @@ async fn simulate(
 ) -> anyhow::Result<()> {
     let mut stack = loaded.stack.clone();
     // External volumes exist only after the copy.
+    let is_pending = |name: &String| {
+        plan.copies.contains_key(name) || plan.attached.iter().any(|one| one.name == *name)
+    };
+    stack.spec.volumes.retain(|volume| !volume.external || !is_pending(&volume.name));
     let containers = stack
         .spec
         .services
         .iter_mut()
         .filter_map(|one| one.spec.as_mut()?.task.as_mut()?.container.as_mut());
     for mount in containers.flat_map(|container| &mut container.mounts) {
-        mount.external &= !plan.copies.contains_key(&mount.source);
+        mount.external &= !is_pending(&mount.source);
     }
     let client = &mut migration.client;
     let state = DeployState::fetch(client.clone(), migration.project.to_owned()).await?;

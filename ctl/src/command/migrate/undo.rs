@@ -63,7 +63,11 @@ async fn print_writes(migration: &mut Migration<'_>, journal: &Journal) -> anyho
         if volumes::is_copy_for(&volume, project, &journal.volumes)
             || is_own && volume.options.is_empty() && !volume.anonymous
         {
-            output::line(format!("  {}: {}", volume.name, changes(&volume, since.into())))?;
+            output::line(format!(
+                "  {}: {}",
+                volumes::describe(&volume),
+                changes(&volume, since.into())
+            ))?;
             names.push(volume.name);
         }
     }

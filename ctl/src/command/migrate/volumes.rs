@@ -2,10 +2,12 @@
 
 use std::fs::{self, Metadata};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use shoal_proto::v1::{
-    ClusterVolumeRequest, ListVolumesRequest, SyncVolumeRequest, SyncVolumeResponse, Volume,
+    ClusterVolumeRequest, ListNodesRequest, ListVolumesRequest, SyncVolumeRequest,
+    SyncVolumeResponse, Volume,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,6 +19,10 @@ use crate::command::volume::records;
 
 /// The label of a copy. Its value is the project's name.
 pub(super) const PROJECT_LABEL: &str = "shoal.migrate.project";
+/// The label that says where an anonymous copy is mounted, which its name does not.
+pub(super) const MOUNT_LABEL: &str = "shoal.migrate.mount";
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A copy in progress. Dropping it before the last pass discards the copy.
 pub(super) struct Transfer {
@@ -62,6 +68,32 @@ pub(super) async fn copy_changes(transfers: &mut [Transfer], last: bool) -> anyh
         result = result.and(transfer.finish_pass().await);
     }
     result
+}
+
+/// Waits until the managers know of a new volume. Until then, they refuse it as an external volume.
+pub(super) async fn await_report(client: &Client, node_id: &str, name: &str) -> anyhow::Result<()> {
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    loop {
+        let nodes = client.list(ListNodesRequest::default()).await?;
+        let own = nodes.iter().find(|node| node.id == node_id);
+        if own
+            .and_then(|node| node.description().volumes.get(name))
+            .is_some_and(|copy| !copy.removed)
+        {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "this node has not reported volume {name} to the leader"
+        );
+        tokio::time::sleep(REPORT_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns a volume's name, and the mount of an anonymous copy.
+pub(super) fn describe(volume: &Volume) -> String {
+    let mount = volume.labels.get(MOUNT_LABEL).map(|mount| format!(" ({mount})"));
+    format!("{}{}", volume.name, mount.unwrap_or_default())
 }
 
 /// Lists this node's volumes.

@@ -9,7 +9,7 @@ use shoal_proto::v1::{CreateVolumeRequest, SlotMount, StackSpec, SyncVolumeReque
 
 use super::{Facts, Plan, services, specs};
 use crate::command::migrate::docker::{entries, items, text};
-use crate::command::migrate::volumes::{PROJECT_LABEL, is_copy_for};
+use crate::command::migrate::volumes::{MOUNT_LABEL, PROJECT_LABEL, describe, is_copy_for};
 use crate::command::volume::records;
 
 pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
@@ -49,6 +49,9 @@ pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
         } else {
             labels.insert(PROJECT_LABEL.to_owned(), stack.name.clone());
             let slot = slots.get(name).filter(|_| declared.is_none()).cloned();
+            if let Some(SlotMount { service, slot, target }) = &slot {
+                labels.insert(MOUNT_LABEL.to_owned(), format!("{target} in {service}.{slot}"));
+            }
             let copy = SyncVolumeRequest {
                 source: text(&found["Mountpoint"]).to_owned(),
                 name: if slot.is_some() { String::new() } else { name.to_owned() },
@@ -93,6 +96,7 @@ fn anonymous_volumes<'a>(facts: &'a Facts, stack: &StackSpec) -> BTreeMap<&'a st
 fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
     let are_copies_unused = facts.interrupted.as_ref().is_some_and(|journal| !journal.has_writes);
     let copied = facts.interrupted.as_ref().map_or(&[][..], |journal| journal.volumes.as_slice());
+    let mut kept = Vec::new();
     for existing in &facts.shoal_volumes {
         let (name, is_copy) = (&existing.name, is_copy_for(existing, project, copied));
         if !is_copy && !plan.copies.contains_key(name) {
@@ -115,14 +119,19 @@ fn check_existing(facts: &Facts, project: &str, plan: &mut Plan) {
             }
             plan.copies.remove(name);
         } else if facts.may_overwrite {
-            plan.warnings.push(format!("Shoal's existing volume {name} is deleted"));
+            plan.warnings
+                .push(format!("Shoal's existing volume {} is deleted", describe(existing)));
             plan.replaced.push(name.clone());
         } else {
-            plan.errors.push(format!(
-                "Shoal's volume {name} may have data that Docker lacks; save it with \"ctl volume \
-                 export\", then use --overwrite to delete it"
-            ));
+            kept.push(describe(existing));
         }
+    }
+    if !kept.is_empty() {
+        plan.errors.push(format!(
+            "these volumes in Shoal may have data that Docker lacks; save them with \"ctl volume \
+             export\", then use --overwrite to delete them:\n  {}",
+            kept.join("\n  ")
+        ));
     }
     for record in &facts.records {
         let is_copied = plan.copies.contains_key(&record.name);
