@@ -51,9 +51,10 @@ impl DockerCli {
         let cli = Self::new(current_docker_client("docker"), socket);
         let plugins = cli.config.path().join("cli-plugins");
         fs::create_dir(&plugins).unwrap();
-        for plugin in ["docker-buildx", "docker-compose"] {
-            symlink(current_docker_client(plugin), plugins.join(plugin)).unwrap();
-        }
+        symlink(current_docker_client("docker-compose"), plugins.join("docker-compose")).unwrap();
+        symlink(current_docker_client("docker-buildx"), plugins.join("buildx")).unwrap();
+        let wrapper = concat!(env!("CARGO_MANIFEST_DIR"), "/src/docker_cli/buildx.sh");
+        symlink(wrapper, plugins.join("docker-buildx")).unwrap();
         cli
     }
 

@@ -41,7 +41,7 @@ END
 diagnostics() {
     project one; prints 'no warnings' docker build --check .
     fails 'buildx create' docker build --build-arg BUILDKIT_SYNTAX=other .
-    fails 'use --label' docker build --annotation a=b .
+    fails 'use --label' docker build --load --annotation a=b .
     fails 'not supported' docker build --sbom=true .
     fails 'use type=registry' docker build --cache-to type=local,dest=cache .
     fails 'call=check' docker build --call outline .
@@ -87,7 +87,8 @@ registry() {
     prints 'COPY f' docker buildx du --verbose
     prints true docker buildx prune -af
     prints CACHED docker build --cache-from "$name:cache" .
-    echo "FROM $name@$(grep -o 'sha256:[0-9a-f]*' meta)" | docker build --pull -t app -
+    digest=$(grep containerimage.digest meta | cut -d'"' -f4)
+    echo "FROM $name@$digest" | docker build --pull -t app -
     same "$(run app)" pushed
     prints running docker buildx ls; prints linux/ docker buildx inspect
 }

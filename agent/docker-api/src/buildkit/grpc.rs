@@ -63,7 +63,11 @@ async fn call(solves: &Solves, request: Request) -> Result<Reply, Status> {
 async fn call_control(solves: &Solves, method: &str, request: Request) -> Result<Reply, Status> {
     let buildkit = &solves.buildkit;
     Ok(match method {
-        "Solve" => unary(solves.solve(read(request).await?).await?),
+        "Solve" => {
+            let solved = solves.solve(read(request).await?).await;
+            // Clients print any other code in front of the message.
+            unary(solved.map_err(|status| Status::unknown(status.message()))?)
+        }
         "Status" => {
             let StatusRequest { id } = read(request).await?;
             streaming(solves.get(&id)?.status()?.map(Ok))
