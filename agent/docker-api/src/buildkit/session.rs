@@ -20,5 +20,4 @@ mod tests;
 pub(crate) use self::build::ClientContext;
 pub(crate) use self::connection::Session;
 pub(crate) use self::export::Export;
-pub(crate) use self::messages::BytesMessage;
 pub(crate) use self::registry::Sessions;
