@@ -47,6 +47,7 @@ const TESTS: &[(&str, fn())] = named![
     untracked_packets::invalid_packets_to_published_ports_are_dropped,
     spoofed_frames::drops_forged_checksum_offload,
     traffic_policy::icc_and_masquerading_can_be_disabled,
+    other_programs::network_shares_the_subnet_of_an_idle_docker_bridge,
     attach::attach_waits_for_network_rules,
     spoofed_frames::drops_forged_checksum_offload_in_forwarded_ipv6,
     reverse_path::only_routers_are_checked_on_every_packet,

@@ -1,11 +1,13 @@
 //! Tests the settings that the engine shares with other programs on the host.
 
 use std::fs;
+use std::net::UdpSocket;
 
 use shoal_network::{AttachRequest, Desired, FirewallKind, InterfaceSettings, Overlay, Peer};
 
 use crate::fixture::{self, idle, neighbour, reaches, run, until};
 use crate::host_protection::desired;
+use crate::switching;
 
 fn sh(script: &str) -> String {
     run("sh", &["-ec", script])
@@ -96,4 +98,28 @@ pub(crate) fn foreign_routing_rules_apply_and_remain() {
         engine.remove_all().await.unwrap();
     });
     assert_eq!(sh("ip rule"), before);
+}
+
+pub(crate) fn network_shares_the_subnet_of_an_idle_docker_bridge() {
+    let _outside = neighbour("up0", "192.0.2");
+    sh("ip link add br-idle up type bridge; ip address add 10.1.0.1/24 dev br-idle
+        iptables -t nat -A POSTROUTING -s 10.1.0.0/24 ! -o br-idle -j MASQUERADE");
+    for kind in fixture::FIREWALLS {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::block_on(async {
+            let engine = fixture::engine(kind, dir.path()).await;
+            engine.apply(&switching::desired()).await.unwrap();
+            let client = switching::container(&engine, 2, &[1], false).await;
+            let server = switching::container(&engine, 3, &[1], false).await;
+            fixture::expect_reachable(&client, &["10.1.0.1", "10.1.0.3", "192.0.2.2"]).await;
+            let [client, server] = [client, server]
+                .map(|one| fixture::in_namespace(&one, || UdpSocket::bind("0.0.0.0:0")).unwrap());
+            for to in ["10.1.0.3", "10.1.0.8"] {
+                client.send_to(b"", (to, server.local_addr().unwrap().port())).unwrap();
+                assert_eq!(fixture::receive(&server).unwrap().1.ip().to_string(), "10.1.0.2");
+            }
+            engine.remove_all().await.unwrap();
+        });
+        assert!(sh("ip route get 10.1.0.3").contains("dev br-idle src 10.1.0.1"));
+    }
 }

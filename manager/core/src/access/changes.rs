@@ -141,6 +141,18 @@ impl Policy<'_> {
         if self.store.stack(stack.id).is_some_and(|old| old.spec == stack.spec) {
             return Ok(());
         }
+        // A network that must be recreated gets its new spec later, from the orchestrator.
+        let owned = stack.spec.networks.iter().filter(|declared| !declared.external);
+        for spec in owned.filter_map(|declared| declared.spec.as_ref()) {
+            if let Some(old) =
+                self.store.network_by_name(&spec.name).filter(|old| *old.spec != *spec)
+            {
+                self.check_network_write(&Network {
+                    spec: spec.clone().into(),
+                    ..(**old).clone()
+                })?;
+            }
+        }
         // These parts become objects, which are checked individually.
         let (services, networks, payloads) = (Vec::new(), Vec::new(), Vec::new());
         self.check_fields(&StackSpec { services, networks, payloads, ..(*stack.spec).clone() })?;
@@ -205,6 +217,12 @@ impl Policy<'_> {
             self.check_new_name(GrantKind::Network, &spec.name)?;
         }
         self.check_fields(spec).map_err(|denied| denied.within("network", &spec.name))?;
+        if crate::network::shares_subnet(spec) {
+            let label = crate::network::SHARED_SUBNET_LABEL;
+            return Err(Denied::Admin {
+                subject: format!("network {}: the label {label}", spec.name),
+            });
+        }
         let subject = format!("network {}: a fixed subnet", spec.name);
         let mut subnets = [&spec.subnet, &spec.subnet6].into_iter().filter(|one| !one.is_empty());
         subnets.try_for_each(|subnet| self.require_grant(GrantKind::Subnet, subnet, &subject))

@@ -162,6 +162,13 @@ fn backup_repository_and_subnet_need_grants() {
     let mut spec = stack_spec("a", &["web"]);
     spec.networks[0].spec.get_or_insert_default().subnet = "192.168.7.0/24".into();
     assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
+    // Recreating a network needs the same permissions as creating it.
+    let cluster = &mut Cluster::default();
+    deploy_as_admin(cluster, stack_spec("a", &["web"]));
+    assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
+    let labels = &mut spec.networks[0].spec.get_or_insert_default().labels;
+    labels.insert(crate::network::SHARED_SUBNET_LABEL.into(), "true".into());
+    assert_eq!(try_deploy(cluster, &spec, &["subnet=192.168.7.0/24"]), "denied");
 }
 
 #[test]

@@ -259,8 +259,10 @@ fn routes<'a>(
     subnet: IpNet,
 ) -> impl Iterator<Item = (&'a Arc<Node>, IpNet)> {
     let only: Option<NodeId> = spec.node_id.parse().ok();
+    let shared = crate::network::shares_subnet(spec).then(|| subnet.trunc());
     store.nodes().filter(move |node| only.is_none_or(|id| id == node.id)).filter_map(move |node| {
-        let route = host_routes::routes(node).find(|route| overlaps(route, &subnet));
+        let route = host_routes::routes(node)
+            .find(|route| overlaps(route, &subnet) && Some(*route) != shared);
         route.map(|route| (node, route))
     })
 }

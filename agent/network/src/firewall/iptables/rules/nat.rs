@@ -206,6 +206,15 @@ impl RuleBuilder<'_> {
         {
             self.overlay_snat(others);
         }
+        // Docker masquerades the subnet of an idle bridge, which a migrated network shares.
+        let within = self.chains.named("NO-SNAT");
+        for device in [self.veths(), self.names.overlay()] {
+            self.add(Table::Nat, "POSTROUTING", format!("-o {device} -j {within}"));
+        }
+        self.rules.tables.entry(Table::Nat).or_default().entry(within).or_default();
+        self.add_per_network(Table::Nat, "NO-SNAT", |Subnet { subnet, .. }| {
+            format!("-s {subnet} -d {subnet} -j ACCEPT")
+        });
     }
 
     /// Restricts source port remapping for host flows to VIPs, and for flows that can clash with

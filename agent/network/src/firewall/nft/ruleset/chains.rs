@@ -46,6 +46,9 @@ pub(super) const RESTRICT_HOST_FORWARDING: &str = "    iifname . oifname @bridge
 /// The forward chain vouches for the packets that it does not drop ([`crate::endpoint::guard`]).
 /// These rules also accept TCP segments after the handshake, which no later rule would drop.
 ///
+/// Flows within a network are bound to their own source before the host's NAT rules run. Docker
+/// masquerades the subnet of an idle bridge, which a migrated network shares.
+///
 /// Isolation:
 /// - Internal networks can use only DNS and ping on the node. DNS is the only DNAT to a gateway.
 /// - Without ICC, containers reach each other only through DNAT from a host address, not a VIP.
@@ -88,9 +91,15 @@ pub(super) const CHAINS: &str = r#"
     meta priority set FAMILY daddr map @vip_slots goto balance
     FAMILY daddr != LOOPBACK fib daddr type local jump unbound_ranges
   }
+  chain within_network {
+    type nat hook postrouting priority srcnat - 1; policy accept;
+    FAMILY saddr . FAMILY daddr @hairpin snat FAMILY to FAMILY saddr map @gateway_of
+    FAMILY saddr @gateways return
+    oifname "VETHS" FAMILY saddr . FAMILY daddr @same_network snat FAMILY to FAMILY saddr
+    oifname "OVERLAY_DEVICE" FAMILY saddr . FAMILY daddr @same_network snat FAMILY to FAMILY saddr
+  }
   chain postrouting {
     type nat hook postrouting priority srcnat; policy accept;
-    FAMILY saddr . FAMILY daddr @hairpin snat FAMILY to FAMILY saddr map @gateway_of
     FAMILY saddr @subnets FAMILY daddr != @subnets goto egress_snat
     oifname "VETHS" FROM_LOCAL_PROCESS goto host_snat
   }
