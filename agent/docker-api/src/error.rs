@@ -69,6 +69,11 @@ impl From<Status> for ApiError {
         let ErrorInfo { reason, kind, name } = status.error_info().unwrap_or_default();
         match (reason, kind.as_str()) {
             (ErrorReason::NotManager, _) => Self::not_manager(),
+            (ErrorReason::ManagerLocked, _) => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "Swarm is encrypted and needs to be unlocked before it can be used. Run `docker \
+                 swarm unlock`.",
+            ),
             (ErrorReason::NotFound, _) if !name.is_empty() => Self::not_found(&kind, &name),
             (ErrorReason::NameInUse, "container") => Self::conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{}\". \

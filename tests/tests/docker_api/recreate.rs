@@ -128,6 +128,10 @@ fn containers_are_recreated_in_every_network_mode() {
     must("network create n2");
     must("network create -d macvlan -o parent=lan0 --subnet 10.72.0.0/24 lan");
     run("db1", "");
+    // Shoal 0.1 mounted these files from the top directory. They must still be updated and shared.
+    let files = agent.dir().join("data/files");
+    let moved = docker.shell(&format!("cd {}/*; mv containers/*/* .", files.display()));
+    assert_eq!(moved.code, 0, "{moved:#?}");
     must("network connect n2 db1");
     let (link, address) =
         ("ping -c1 db | grep PING", "ip address show eth0 | grep -E 'ether|inet '");
