@@ -90,18 +90,18 @@ fn a_migration_that_is_killed_at_any_step_can_be_repeated() {
         ("Waiting for", true),
         ("Opening", false),
     ] {
-        // Each undo leaves rows behind.
-        let left_behind = lab.lost_rows();
-        kill_at(&lab, step, &["--overwrite"]);
+        kill_at(&lab, step, &[]);
         if restarts_daemons {
             lab.agent.kill("-9");
             lab.agent.restart();
             lab.dockerd.restart();
         }
-        lab.migrate(&["--overwrite"]);
-        assert!(lab.assert_served_by("shoal").starts_with("docker"), "{step}");
-        assert_eq!(lab.lost_rows(), left_behind, "{step}");
-        lab.migrate(&["--undo"]);
-        lab.assert_served_by("docker");
     }
+    lab.migrate(&[]);
+    assert!(lab.assert_served_by("shoal").starts_with("docker"));
+    assert_eq!(lab.lost_rows(), BTreeSet::new());
+
+    kill_at(&lab, "Removing stack", &["--undo"]);
+    lab.migrate(&["--undo"]);
+    lab.assert_served_by("docker");
 }
