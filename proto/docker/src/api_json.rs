@@ -10,6 +10,7 @@ mod swarm;
 
 use serde_json::{Value as Json, json};
 use shoal_proto::docker_id;
+use shoal_proto::net::dual_stack::gateway_in;
 use shoal_proto::v1::{GetNetworkResponse, ImageSummary, ImageUsage, InspectImageResponse, Volume};
 
 pub use self::container::{container, container_summary};
@@ -36,6 +37,13 @@ pub fn network(mut found: GetNetworkResponse) -> Json {
         container.id = docker_id(&container.id);
     }
     let mut shown = inspect_json::network(&found).to_json();
+    // Ansible recreates a network that lacks the gateway that it asked for.
+    if let Some(network) = &found.network
+        && let (Ok(subnet), Ok(subnet6)) = (network.subnet.parse(), network.subnet6.parse())
+        && let Some(range) = shown["IPAM"]["Config"].get_mut(1)
+    {
+        range["Gateway"] = json!(gateway_in(network.spec(), subnet, subnet6).to_string());
+    }
     if shown["Scope"] == "swarm" {
         shown = encode(shown, &[("", NullIfEmpty, "Containers Labels")]);
     } else if shown["Name"] == "bridge" {

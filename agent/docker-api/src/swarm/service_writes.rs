@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use shoal_deploy::pin_images::{DeployedImage, PinTarget, ResolvePolicy, pin};
 use shoal_docker::api_json::null_if_empty;
 use shoal_docker::mapping::service::{self, merge};
+use shoal_proto::spec::image_name::with_default_tag;
 use shoal_proto::v1::{
     CreateServiceRequest, GetNetworkRequest, ImageOrigin, RegistryAuth, RemoveServiceRequest,
     RollbackServiceRequest, ServiceSpec, UpdateServiceRequest,
@@ -116,9 +117,22 @@ async fn pin_image(
     }
     spec.task.get_or_insert_default().set_image_origin(ImageOrigin::Registry);
     let warnings = Mutex::new(Vec::new());
-    let target = PinTarget { spec, current: current.and_then(DeployedImage::of) };
+    // Pinning adds the default tag, but Ansible compares the name with the one that it sent.
+    let (sent, tagged) = (image(spec).to_owned(), with_default_tag(image(spec)));
+    let mut current = current.cloned();
+    current.iter_mut().for_each(|current| rename_pinned(current, &sent, &tagged));
+    let target = PinTarget { spec, current: current.as_ref().and_then(DeployedImage::of) };
     let warn = |event: shoal_deploy::Event| warnings.lock().push(event.to_string());
     let credentials = |_: &str| login.cloned();
     pin(&api.client, vec![target], ResolvePolicy::Always, true, &credentials, &warn).await;
+    rename_pinned(spec, &tagged, &sent);
     warnings.into_inner()
+}
+
+/// Changes the image `FROM@DIGEST` to `TO@DIGEST`.
+fn rename_pinned(spec: &mut ServiceSpec, from: &str, to: &str) {
+    let container = spec.task.get_or_insert_default().container.get_or_insert_default();
+    if let Some((_, digest)) = container.image.split_once('@').filter(|(name, _)| *name == from) {
+        container.image = format!("{to}@{digest}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Encodes nodes, services, tasks, secrets and configs as dockerd does.
 
 use serde_json::{Value as Json, json};
-use shoal_proto::v1::{Network, Node, Payload, Service, ServiceSpec, Task, TaskSpec};
+use shoal_proto::v1::{Network, Node, Payload, Service, ServiceSpec, Task, TaskSpec, TaskState};
 
 use super::rules::Rule::{NullIfEmpty, Omit, OmitEmpty, OrText, OrZero};
 use super::rules::{Rules, apply, encode, is_empty};
@@ -120,7 +120,7 @@ fn keep_if(shown: &mut Json, path: &str, name: &str, is_kept: bool) {
 pub fn task(task: &Task, networks: &[Network]) -> Json {
     let mut shown = inspect_json::task(task).to_json();
     encode_task_spec(&mut shown["Spec"], task.spec(), false);
-    if task.status().container_id.is_empty() {
+    if task.status().state() < TaskState::Starting {
         apply(
             &mut shown["Status"],
             &[("", Omit, "ContainerStatus"), ("PortStatus", Omit, "Ports")],

@@ -98,6 +98,9 @@
         rollback_config: {parallelism: 0, order: start-first}
       <<: *twice
     - docker_swarm_info: {services: true, tasks: true}
+      # As with Docker, the module fails while a task has no container yet.
+      retries: 30
+      delay: 1
     - name: Remove the service
       docker_swarm_service: {name: web, state: absent}
       <<: *twice

@@ -17,6 +17,8 @@ PATTERNS = [
     (r"^/.*/volumes/", "<volumes>/"),
     (r"^/.*/containers/", "<containers>/"),
     (r"(Less than a|About a|\d+) (second|minute)s?", "<duration>"),
+    # Shoal always pins the image of a service to a digest.
+    (r"(?<=^base)@sha256:<long-id>", ""),
     (r"size: \d+", "size: <size>"),
 ]
 

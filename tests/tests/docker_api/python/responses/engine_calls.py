@@ -141,7 +141,7 @@ def images(call, registry):
 def networks_and_volumes(call):
     subnets = [
         {"Subnet": "172.29.0.0/24", "IPRange": "172.29.0.128/25", "Gateway": "172.29.0.1"},
-        {"Subnet": "fd00:29::/64"},
+        {"Subnet": "fd00:29::/64", "Gateway": "fd00:29::1"},
     ]
     network = {"Driver": "bridge", "Attachable": True, "EnableIPv6": True, "Labels": LABELS,
                "IPAM": {"Config": subnets}, "Options": {"com.docker.network.driver.mtu": "1400"}}

@@ -84,11 +84,12 @@ def full_service(secret, config):
 
 
 def service(container, task, **spec):
-    container = {"Image": "base:1", "Command": SLEEP, **container}
+    container = {"Image": "base", "Command": SLEEP, **container}
     return {"TaskTemplate": {"ContainerSpec": container, **task}, **spec}
 
 
 def services(call):
+    call.send("POST /images/base:1/tag?repo=base&tag=latest")
     call("networks/create/overlay", "POST /networks/create", {"Name": "back", "Driver": "overlay"})
     call.until("GET /networks/back", lambda it: it["IPAM"]["Config"])
     call("networks/inspect/overlay", "GET /networks/back")
