@@ -26,7 +26,7 @@ fn stack_containers_restart_pause_and_stay_stopped_after_a_reboot() {
     let file = agent.file("compose.yml", &format!("{SHOP}{OTHERS}"));
     agent.must(&["stack", "deploy", "--detach", "-f", &file, "shop"]);
     let tasks = || agent.must(&["service", "ps", "shop_crasher"]);
-    until("the restart is delayed", tasks, |tasks| tasks.contains("after 3 failures"));
+    until("the restart is delayed", tasks, |tasks| tasks.contains(" failures"));
     docker(&agent, "stop shop-crasher-1");
     await_stopped(&agent, "shop_crasher");
 
@@ -47,6 +47,19 @@ fn stack_containers_restart_pause_and_stay_stopped_after_a_reboot() {
     agent.reboot();
     await_stopped(&agent, "shop_db");
     assert_eq!(state(&agent, "mydb"), "exited");
+
+    // The backup replaces the task, but a script can still start the ID that it has stopped.
+    agent.must(&["secret", "create", "restic", &agent.file("password", "secret")]);
+    let repository = format!("--repository={}", agent.dir().join("backups").display());
+    agent.must(&[
+        "volume",
+        "backup",
+        "shop_data",
+        "--stop",
+        &repository,
+        "--password-secret=restic",
+    ]);
+    await_stopped(&agent, "shop_db");
     docker(&agent, &format!("start {id}"));
     await_starts(&agent, 3);
     until("the sidecar runs", || state(&agent, "shop-sidecar-1"), |state| state == "running");

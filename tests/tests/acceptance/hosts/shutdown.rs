@@ -111,6 +111,23 @@ fn single_node_stops_in_order_and_everything_returns() {
 
 #[test]
 #[ignore = "make acceptance"]
+fn manually_stopped_container_stays_stopped_after_a_clean_reboot() {
+    let Some(lab) = SystemLab::new() else { return };
+    let host = &lab.cluster(1, 0)[0];
+    deploy(host, crate::docker_api::stack_containers::SHOP);
+    let id = host.sh("ctl ps -q");
+    host.sh("ctl stop mydb");
+    host.reboot();
+    let status = || host.ctl(&["status"]).stdout;
+    until("the node is ready", status, |text| text.contains("1/1 ready"));
+    assert_eq!(host.sh("ctl ps -q"), "");
+    host.sh("ctl start mydb");
+    assert_eq!(host.sh("ctl ps -q"), id);
+    assert_recovered(host, 1, 1);
+}
+
+#[test]
+#[ignore = "make acceptance"]
 fn no_request_fails_while_a_worker_reboots() {
     let Some(lab) = SystemLab::new() else { return };
     let hosts = lab.cluster(1, 1);
