@@ -42,6 +42,13 @@ docker build -o type=tar,dest=../out.tar . 2>../log
 tar -xOf ../out.tar src/large | cmp - src/large
 if grep ' 3\.[0-9]*MB' ../log; then exit 1; fi
 
+# A secret is fetched when a step mounts it.
+dockerfile 'FROM busybox' 'RUN --mount=type=secret,id=key grep target /run/secrets/key'
+docker build --network none --secret id=key,src=linked .
+
+# The rest is slower, and needs buildx, the python image and a registry.
+[ -n "$REGISTRY" ] || exit 0
+
 # The triggers of a base image get their files and secrets. No secret stays in the node's copy.
 echo hidden-word >unread/secret-file
 dockerfile 'FROM busybox' 'ONBUILD COPY linked /out/' \
@@ -51,9 +58,6 @@ dockerfile 'FROM triggers' 'FROM scratch' 'COPY --from=0 /out /' 'COPY --exclude
 build --secret id=key,src=unread/secret-file .
 [ "$(cat ../out/linked ../out/size | xargs)" = 'target 12 /run/secrets/key' ]
 if is_on_node secret-file; then exit 1; fi
-
-# The rest needs buildx, the python image and a registry.
-[ -n "$REGISTRY" ] || exit 0
 
 # The SSH agent lists one key.
 openssl genpkey -algorithm ed25519 -out ../key

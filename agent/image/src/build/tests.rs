@@ -574,7 +574,7 @@ async fn export_contains_all_requested_platforms() {
     });
     assert_eq!(
         files.collect::<Vec<_>>(),
-        ["linux_arm_v6/ ", "linux_arm_v6/x armv6", "linux_amd64/ ", "linux_amd64/x amd64"]
+        ["linux_amd64/ ", "linux_amd64/x amd64", "linux_arm_v6/ ", "linux_arm_v6/x armv6"]
     );
     let (done, captured) = fixture.build_as(output(Kind::Oci)).await;
     let digest = done.unwrap().digest;
