@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use shoal_prereq::program;
-use shoal_tests::{Agent, Dockerd, Output, busybox_root, skip};
+use shoal_tests::{Agent, Dockerd, Output, busybox_root, skip, until};
 
 const PROJECT: &str = "services:
   db:
@@ -14,6 +14,9 @@ const PROJECT: &str = "services:
     restart: always
     ports: ['8080:80']
     volumes: ['data:/data', /anonymous]
+    networks: {default: {ipv4_address: 172.28.0.5}}
+networks:
+  default: {ipam: {config: [{subnet: 172.28.0.0/24}]}}
 volumes:
   data: {external: true, name: shop_data}
 ";
@@ -37,6 +40,8 @@ fn project_moves_with_its_data_and_returns_on_undo() {
     };
     let state =
         || sh("docker inspect -f '{{.State.Status}} {{.HostConfig.RestartPolicy.Name}}' shop-db-1");
+    let serves =
+        || until("the port serves", || agent.host.get_from_outside(8080, "/old"), Option::is_some);
     busybox_root(&agent.dir().join("root"));
     let file = agent.file("compose.yaml", PROJECT);
     let files = format!("project.config_files={file}");
@@ -45,8 +50,9 @@ fn project_moves_with_its_data_and_returns_on_undo() {
     // The tag then moves to an image that cannot run.
     sh(&format!(
         "tar -cC root . | docker import - app:1
+         docker network create --subnet 172.28.0.0/24 shop_default
          docker run -d --name shop-db-1 {labels} --restart always -p 8080:80 -v shop_data:/data \
-           -v /anonymous app:1 httpd -f -h /data
+           -v /anonymous --network shop_default --ip 172.28.0.5 app:1 httpd -f -h /data
          docker exec shop-db-1 sh -c 'printf named >/data/old; printf anonymous >/anonymous/old'
          tar -c compose.yaml | docker import - app:1"
     ));
@@ -63,13 +69,15 @@ fn project_moves_with_its_data_and_returns_on_undo() {
 
     migrate(0, &["--yes", "shop"]);
     assert_eq!(state(), "exited no\n");
+    serves();
     assert!(migrate(0, &["shop"]).stdout.contains("already migrated"));
-    agent.must(&["stack", "plan", "--exit-code", "-f", &file, "shop"]);
+    assert_eq!(agent.must(&["stack", "deploy", "-d", "-f", &file, "shop"]), "");
     let script = "cat /data/old /anonymous/old; touch /data/new";
     assert_eq!(agent.must(&["exec", "shop_db.1", "sh", "-c", script]), "namedanonymous");
 
     let undone = migrate(0, &["--undo", "--yes", "shop"]);
     assert!(undone.stdout.contains("shop_data: changed new"), "{undone:#?}");
     assert_eq!(state(), "running always\n");
+    serves();
     assert!(migrate(1, &["--yes", "--force", "shop"]).stdout.contains("--overwrite"));
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ipnet::IpNet;
+use serde_json::Value;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::StackSpec;
 
@@ -11,7 +12,10 @@ use super::{Facts, Plan, abridge, specs};
 use crate::command::migrate::container::{Container, DockerMount};
 use crate::command::migrate::docker::{items, text};
 
-pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+/// The network label that makes the managers accept a host route to the same subnet.
+const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
+
+pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
     check_networks(facts, stack, plan);
     for other in &facts.others {
         check_data(facts, other, plan);
@@ -96,7 +100,7 @@ fn check_data(facts: &Facts, other: &Container, plan: &mut Plan) {
     }
 }
 
-fn check_networks(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
+fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
     let joined: BTreeSet<&str> = facts.own.iter().flat_map(|one| one.networks()).collect();
     let hosted = specs(stack).filter(|(_, spec)| spec.task().container().network_mode == "host");
     let mut exposed: Vec<String> =
@@ -107,6 +111,7 @@ fn check_networks(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             exposed.extend(joined.contains(name).then(|| format!("network {name}")));
         }
         let members = facts.others.iter().filter(|other| other.networks().any(|one| one == name));
+        let remaining = members.clone().find(|other| other.is_active()).map(describe);
         let members: Vec<String> = members.map(describe).collect();
         if joined.contains(name) && !members.is_empty() {
             plan.warnings.push(format!(
@@ -115,22 +120,8 @@ fn check_networks(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
                 abridge(&members)
             ));
         }
-        if network["Driver"] != "bridge" {
-            continue;
-        }
-        for taken in items(&network["IPAM"]["Config"])
-            .filter_map(|one| text(&one["Subnet"]).parse::<IpNet>().ok())
-        {
-            let planned = stack.networks.iter().filter_map(|one| one.spec.as_ref());
-            let mut subnets = planned
-                .flat_map(|one| [&one.subnet, &one.subnet6])
-                .filter_map(|one| one.parse::<IpNet>().ok());
-            if let Some(subnet) = subnets.find(|own| own.contains(&taken) || taken.contains(own)) {
-                plan.errors.push(format!(
-                    "Docker's network {name} keeps the route to {subnet}; choose another subnet in \
-                     the files, or run \"docker compose stop\" and \"docker network rm {name}\" first"
-                ));
-            }
+        if network["Driver"] == "bridge" && joined.contains(name) {
+            take_subnets(network, remaining.as_deref(), stack, plan);
         }
     }
     plan.is_exposed = !exposed.is_empty();
@@ -140,4 +131,25 @@ fn check_networks(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
              writes stay in Shoal's volumes"
         )
     }));
+}
+
+/// Lets the stack keep the fixed subnets of Docker's bridge, unless a container remains on it.
+fn take_subnets(bridge: &Value, remaining: Option<&str>, stack: &mut StackSpec, plan: &mut Plan) {
+    let taken: Vec<IpNet> = items(&bridge["IPAM"]["Config"])
+        .filter_map(|one| text(&one["Subnet"]).parse().ok())
+        .collect();
+    for spec in stack.networks.iter_mut().filter_map(|one| one.spec.as_mut()) {
+        let own = [&spec.subnet, &spec.subnet6].map(|one| one.parse::<IpNet>().ok());
+        let Some(subnet) = own.into_iter().flatten().find(|one| taken.contains(one)) else {
+            continue;
+        };
+        spec.labels.insert(SHARED_SUBNET_LABEL.to_owned(), "true".to_owned());
+        if let Some(remaining) = remaining {
+            plan.errors.push(format!(
+                "{remaining} still uses {subnet} in Docker's network {}; stop or disconnect it, or \
+                 choose another subnet in the files",
+                text(&bridge["Name"])
+            ));
+        }
+    }
 }

@@ -171,14 +171,14 @@ fn reports_what_stays_in_docker() {
     for one in facts.own.iter_mut().chain(&mut facts.others) {
         one.0["NetworkSettings"]["Networks"] = json!({ "shop_default": {} });
     }
-    let ipam = json!({ "Config": [{ "Subnet": "172.20.0.0/16" }] });
+    let ipam = json!({ "Config": [{ "Subnet": "172.20.1.0/24" }] });
     facts.networks = json!([{ "Name": "shop_default", "Driver": "bridge", "IPAM": ipam }]);
     let changes = ["/app", "/app/app.db", "/data", "/tmp/x"].map(|path| json!({ "Path": path }));
     facts.changes.insert("db1".to_owned(), json!(changes));
     let network = "networks: {default: {ipam: {config: [{subnet: 172.20.1.0/24}]}}}";
     let (plan, _) = planned(&facts, &format!("{DB}{network}"));
     assert_has(&plan.errors, "shop-other-1 also writes to volume shop_data");
-    assert_has(&plan.errors, "keeps the route to 172.20.1.0/24");
+    assert_has(&plan.errors, "still uses 172.20.1.0/24");
     assert_has(&plan.warnings, "network shop_default is shared with shop-other-1");
     assert!(plan.warnings[0].ends_with("stay in Docker: /app/app.db"), "{plan:#?}");
 }
