@@ -37,6 +37,12 @@ pub(super) async fn run(
     );
     if journal.has_writes || migration.stack_state().await? == StackState::Open {
         print_writes(migration, journal).await?;
+        output::lines(
+            "So are writes that the services still hold in memory.\n\
+             Shoal keeps these volumes; read them with \"ctl volume export\".\n\
+             Bind mounts on this host and network volumes keep their writes.\n\
+             Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
+        )?;
     } else {
         output::line("The stack's ports never opened, so no client's writes are left behind.")?;
     }
@@ -46,6 +52,10 @@ pub(super) async fn run(
     migration.args.confirm(&format!("remove stack {project} and return to Docker"))?;
     migration.catch_signals()?;
     machine::undo(migration, journal).await?;
+    // Only now is the list complete, because services such as Redis save their data when they stop.
+    if journal.has_writes {
+        print_writes(migration, journal).await?;
+    }
     if !journal.containers.iter().any(|container| container.was_running) {
         output::note("The project was stopped before the migration; start it with Docker Compose.");
     }
@@ -82,11 +92,7 @@ async fn print_writes(migration: &mut Migration<'_>, journal: &Journal) -> anyho
     if names.is_empty() {
         output::line("  (none)")?;
     }
-    output::lines(
-        "Shoal keeps these volumes; read them with \"ctl volume export\".\n\
-         Bind mounts on this host and network volumes keep their writes.\n\
-         Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",
-    )
+    Ok(())
 }
 
 /// Describes what was modified after `since`. A copy keeps the original's modification times.
@@ -105,6 +111,6 @@ fn changes(volume: &Volume, since: SystemTime) -> String {
     match (files.is_empty(), has_changed_dir) {
         (false, _) => format!("changed {}", abridge(&files)),
         (true, true) => "files were added, renamed or deleted".to_owned(),
-        (true, false) => "no newer files so far".to_owned(),
+        (true, false) => "no newer files".to_owned(),
     }
 }
