@@ -50,6 +50,7 @@ fn stack_containers_restart_pause_and_stay_stopped_after_a_reboot() {
 
     // The backup replaces the task, but a script can still start the ID that it has stopped.
     agent.must(&["secret", "create", "restic", &agent.file("password", "secret")]);
+    std::fs::create_dir(agent.dir().join("backups")).unwrap();
     let repository = format!("--repository={}", agent.dir().join("backups").display());
     agent.must(&[
         "volume",
