@@ -34,7 +34,7 @@ def glob(patterns):
 is_variable = glob("""
     {info,version}.body.* containers/stats/*.body.{*_stats,networks}.* containers/top.body.Processes*
     swarm/inspect.body.* nodes/*.{Description.*,Addr}
-    *.{Size,size,SizeRw,SizeRootFs,LayersSize,SpaceReclaimed,Index,time,timeNano,mtime}
+    *.{Size,size,SizeRw,SizeRootFs,LayersSize,SpaceReclaimed,Index,time,timeNano,mtime,execDuration}
     {*/list/*,df/*,images/history*}.Created {images/*,distribution*}.{Architecture,architecture}
     containers/inspect/host-*.Hostname *.{message,error,Message,Err}
 """)
@@ -57,6 +57,7 @@ def normalize(value, path):
         return f"<{type(value).__name__}>"
     if value and is_mount_list(path):
         value = {mount["Destination"]: mount for mount in value}
+        value = dict(sorted(value.items()))
     if isinstance(value, dict):
         items = ((normalize(key, ""), item) for key, item in value.items())
         return {key: normalize(item, f"{path}.{key}") for key, item in items}
