@@ -42,6 +42,7 @@ fn ipv6_addresses_and_bridge_options_apply_within_and_across_nodes() {
     must("network connect --ip6 fd00:b::cafe wide a");
     assert!(eventually("exec a ping -6 -c1 -W1 b.wide").contains("from fd00:b::beef"));
     must("exec a ping -6 -c1 fd00:b::99");
+    assert!(must("network inspect wide").contains("fd00:b::99"));
     eventually(&format!(
         "exec a wget -qO- http://{}:8082/hostname",
         cluster.workers[0].host.address()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_proto::net::dual_stack::AddressPairs;
 use shoal_proto::v1::{GetNetworkResponse, Volume};
 
 use super::time;
@@ -29,7 +30,13 @@ pub fn network(found: &GetNetworkResponse) -> Value {
         ranges.push(range(&network.subnet, &network.gateway));
     }
     if !network.subnet6.is_empty() {
-        ranges.push(range(&network.subnet6, ""));
+        let subnets = network.subnet.parse().ok().zip(network.subnet6.parse().ok());
+        let gateway =
+            subnets.zip(network.gateway.parse().ok()).and_then(|((subnet, subnet6), ipv4)| {
+                AddressPairs::from_network(&network).to_ipv6(subnet, subnet6, ipv4)
+            });
+        ranges
+            .push(range(&network.subnet6, &gateway.map(|one| one.to_string()).unwrap_or_default()));
     }
     // Docker appends the subnet's prefix length to addresses.
     let within = |address: &str, subnet: &str| match subnet.split_once('/') {
