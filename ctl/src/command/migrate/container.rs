@@ -43,6 +43,23 @@ impl Container {
         text(&self.0["Config"]["Labels"][format!("com.docker.compose.{key}")])
     }
 
+    /// Removes the Compose labels that only `image` has set. A malicious image could otherwise join
+    /// a project, and choose the files that are deployed as root.
+    pub(super) fn drop_inherited_labels(&mut self, image: &Value) {
+        let Some(labels) = self.0["Config"]["Labels"].as_object_mut() else { return };
+        let is_inherited = |key: &str, value: &Value| image["Config"]["Labels"][key] == *value;
+        let is_compose = |key: &str| key.starts_with("com.docker.compose.");
+        let is_from_compose =
+            labels.iter().any(|(key, value)| is_compose(key) && !is_inherited(key, value));
+        // Compose overwrites the other labels, so they may equal those of a committed image.
+        labels.retain(|key, value| match is_from_compose {
+            true => {
+                key != "com.docker.compose.project.environment_file" || !is_inherited(key, value)
+            }
+            false => !is_compose(key),
+        });
+    }
+
     pub(super) fn service(&self) -> &str {
         self.compose_label("service")
     }

@@ -92,7 +92,13 @@ impl Docker {
         for summary in items(&listed) {
             if project.is_none_or(|name| summary["Labels"]["com.docker.compose.project"] == name) {
                 let path = format!("/containers/{}/json", text(&summary["Id"]));
-                found.extend(self.find(&path).await?.map(Container));
+                let Some(mut container) = self.find(&path).await?.map(Container) else { continue };
+                if container.project().is_some() {
+                    let image =
+                        self.find(&format!("/images/{}/json", container.image_id())).await?;
+                    container.drop_inherited_labels(&image.unwrap_or_default());
+                }
+                found.push(container);
             }
         }
         found.sort_by(|one, other| one.name().cmp(other.name()));

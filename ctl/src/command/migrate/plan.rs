@@ -2,6 +2,7 @@
 
 mod drift;
 mod neighbors;
+mod privileges;
 mod services;
 mod storage;
 #[cfg(test)]
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use serde_json::Value;
+use shoal_compose::ProjectPath;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::v1::{
     ClusterVolume, CreateVolumeRequest, ServiceSpec, StackSpec, SyncVolumeRequest, Volume,
@@ -107,6 +109,21 @@ impl Plan {
         services::adjust(facts, stack, &mut plan);
         neighbors::check(facts, stack, &mut plan);
         plan
+    }
+
+    /// Reports the bind mounts that are copies in `deployed`, as they can be with several nodes.
+    pub(super) fn check_copied_paths(&mut self, paths: &[ProjectPath], deployed: &StackSpec) {
+        for path in paths {
+            let Some((name, spec)) = specs(deployed).nth(path.service) else { continue };
+            if spec.task().container().payloads.iter().any(|one| one.target == path.target) {
+                self.in_place.remove(&path.path);
+                self.risks.push(format!(
+                    "{name} would get a copy of {}, which does not follow changes on this host; \
+                     set \"x-shoal-live: true\" on the mount",
+                    path.path
+                ));
+            }
+        }
     }
 
     /// Fails unless the migration may proceed.

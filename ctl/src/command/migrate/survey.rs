@@ -46,8 +46,14 @@ pub(super) async fn run(
         "{project} is already migrated; to return to Docker, run \"ctl migrate --undo {project}\""
     );
     let facts = gather(migration, journal).await?;
-    // The newest container has the options of the last `docker compose up`.
-    let Some(newest) = facts.own.iter().max_by_key(|one| text(&one.0["Created"])) else {
+    // The newest container has the options of the last `docker compose up`. Without its image, its
+    // labels cannot be verified.
+    let verified = facts.own.iter().filter(|one| facts.images.contains_key(one.image_id()));
+    let Some(newest) = verified.max_by_key(|one| text(&one.0["Created"])) else {
+        ensure!(
+            facts.own.is_empty(),
+            "Docker no longer has the images of {project}; run \"docker compose up -d\""
+        );
         bail!(
             "Docker has no Compose project {project}; run \"ctl migrate\" to list the projects, or \
              see the guide \"Migrate from Docker Swarm\" for a Swarm stack"
@@ -195,6 +201,7 @@ async fn simulate(
         .await
     {
         Ok(found) => {
+            plan.check_copied_paths(&loaded.stack.paths, &stack.spec);
             plan.warnings.extend(found.warnings);
             let stuck = found.tasks.iter().filter(|tasks| tasks.unschedulable > 0);
             plan.risks.extend(stuck.map(|tasks| {

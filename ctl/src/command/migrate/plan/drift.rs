@@ -8,7 +8,7 @@ use serde_json::Value;
 use shoal_proto::spec::image_name::fully_qualified;
 use shoal_proto::v1::{MountType, PortSpec, ServiceSpec, StackSpec};
 
-use super::{Facts, Plan, abridge, specs};
+use super::{Facts, Plan, abridge, privileges, specs};
 use crate::command::migrate::container::Container;
 use crate::command::migrate::docker::{entries, items, text};
 
@@ -32,6 +32,7 @@ pub(super) fn check(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             check_layer(facts, container, spec, plan);
             let Some(image) = facts.images.get(container.image_id()) else { continue };
             let mut keys = settings(container, &image["Config"], spec);
+            keys.extend(privileges::changed(container, spec.task().container()));
             keys.extend(mounts(container, &image["Config"], spec));
             keys.extend(networks(container, stack, spec));
             if !keys.is_empty() {
@@ -108,7 +109,12 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
         ("user", is_set_to("User", &own.user)),
         ("working_dir", own.working_dir.is_empty() || is_set_to("WorkingDir", &own.working_dir)),
         ("hostname", own.hostname.is_empty() || is_set_to("Hostname", &own.hostname)),
-        ("privileged", own.privileged == (container.0["HostConfig"]["Privileged"] == true)),
+        (
+            "healthcheck",
+            own.healthcheck.as_ref().is_none_or(|check| {
+                check.test.is_empty() || check.test == strings(&config["Healthcheck"]["Test"])
+            }),
+        ),
         ("ports", !own.network_mode.is_empty() || ports == published),
     ];
     keys.extend(checks.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| (*key).to_owned()));
@@ -121,9 +127,12 @@ fn mounts(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Strin
     let mut keys = Vec::new();
     for mount in container.mounts() {
         let is_kept = match own.mounts.iter().find(|one| is_same(&one.target, mount.target)) {
+            Some(planned) if planned.read_only == mount.is_writable => false,
             Some(planned) if planned.source.is_empty() => mount.is_anonymous(),
             Some(planned) => {
-                is_same(&planned.source, mount.source) || planned.docker_socket_role().is_some()
+                is_same(&planned.source, mount.source)
+                    || planned.docker_socket_role().is_some()
+                        && mount.source.ends_with("/docker.sock")
             }
             None if mount.is_anonymous() => {
                 entries(&image["Volumes"]).any(|(target, _)| is_same(target, mount.target))

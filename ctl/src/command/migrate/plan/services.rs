@@ -42,7 +42,14 @@ pub(super) fn adjust(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
                 plan.risks.push(format!("the replicas of {name} run different images"));
             }
         }
+        let is_replicated = matches!(spec.mode.and_then(|one| one.mode), Some(Mode::Replicated(_)));
+        if replicas.is_empty() && (count > 0 || !is_replicated) {
+            plan.risks.push(format!(
+                "{name} would run, but has no container in Docker; check its definition"
+            ));
+        }
         plan.services.push(match (count, running.len()) {
+            _ if !is_replicated => format!("{name}: {image}, runs as its deploy mode specifies"),
             (0, _) => {
                 format!("{name}: {image}, not running, so it gets 0 replicas until the next deploy")
             }
@@ -69,8 +76,15 @@ fn keep_behavior(name: &str, spec: &mut ServiceSpec, plan: &mut Plan) {
     if !task.container().pre_stop.is_empty() {
         warn("its pre_stop hooks do not run when the migration stops it in Docker");
     }
+    let mut hooks = task.container().post_start.iter().chain(&task.container().pre_stop);
+    let has_privileged_hook = hooks.any(|hook| hook.privileged);
     if spec.ports.iter().any(|port| port.published_port == 0) {
         warn("its automatically assigned host ports change");
+    }
+    if has_privileged_hook {
+        plan.risks.push(format!(
+            "{name} has a privileged hook, which Docker does not record; check its command"
+        ));
     }
 }
 

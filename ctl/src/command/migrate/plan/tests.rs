@@ -182,3 +182,40 @@ fn reports_what_stays_in_docker() {
     assert_has(&plan.warnings, "network shop_default is shared with shop-other-1");
     assert!(plan.warnings[0].ends_with("stay in Docker: /app/app.db"), "{plan:#?}");
 }
+
+#[test]
+fn image_cannot_join_a_project_or_choose_its_env_file() {
+    let image = json!({ "Config": { "Labels": {
+        "com.docker.compose.project": "shop",
+        "com.docker.compose.oneoff": "False",
+        "com.docker.compose.project.environment_file": "/evil",
+    } } });
+    let (mut forged, mut real) = (Container(image.clone()), Container(image.clone()));
+    real.0["Config"]["Labels"]["com.docker.compose.image"] = json!("sha256:1");
+    forged.drop_inherited_labels(&image);
+    real.drop_inherited_labels(&image);
+    assert_eq!((forged.project(), real.project()), (None, Some("shop")));
+    assert_eq!(real.compose_label("project.environment_file"), "");
+}
+
+#[test]
+fn new_privileges_and_new_services_are_risks() {
+    let text = DB.replace("image: app", "image: app, cap_add: [net_admin], pid: host, security_opt: ['seccomp:unconfined'], devices: [/dev/sda]");
+    let mut facts = database();
+    assert_has(&planned(&facts, &text).0.risks, "cap_add, pid, security_opt, devices");
+    facts.own[0].0["HostConfig"] = json!({
+        "CapAdd": ["CAP_NET_ADMIN"],
+        "PidMode": "host",
+        "SecurityOpt": ["seccomp:unconfined"],
+        "Devices": [{ "PathOnHost": "/dev/sda" }],
+    });
+    assert!(planned(&facts, &text).0.risks.is_empty());
+    facts.own[0].0["Mounts"][0]["RW"] = json!(false);
+    assert_has(&planned(&facts, &text).0.risks, "the mount at /data");
+    for service in [
+        "x: {image: app}, db: {volumes_from: [x], ",
+        "x: {image: app, deploy: {mode: global}}, db: {",
+    ] {
+        assert_has(&planned(&database(), &DB.replace("db: {", service)).0.risks, "x would run");
+    }
+}
