@@ -1,6 +1,7 @@
 //! Control API operations on stacks and services. Each is validated and then committed as one
 //! atomic change.
 
+mod compose_names;
 mod conflicts;
 mod error;
 mod host_warnings;

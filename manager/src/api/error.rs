@@ -74,6 +74,7 @@ pub(super) fn deploy_status(error: DeployError) -> Status {
         }
         DeployError::Port { .. }
         | DeployError::Reserved { .. }
+        | DeployError::ComposeName { .. }
         | DeployError::ContainerName { .. }
         | DeployError::NotInStack { .. }
         | DeployError::NamePendingRemoval { .. } => Status::already_exists(message),

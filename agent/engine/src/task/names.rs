@@ -40,14 +40,19 @@ pub(crate) fn is_container_name(task: &Task, text: &str) -> bool {
 }
 
 /// Returns the ID of the task that holds each Compose name. As in [`lookup::resolve_name`], a
-/// running task wins, and then the newest task that had a container.
+/// `container_name` wins, then a running task, and then the newest task that had a container.
 pub(crate) fn holders(node: &Node) -> BTreeMap<String, String> {
     let assigned = node.statuses.assignments();
     let kept = assigned.tasks().filter(|task| desired(task) < TaskState::Remove);
     let ranked = kept.filter_map(|task| {
         let (name, state) = (compose_name(task)?, node.statuses.status(&task.id)?.state());
         let has_begun = state >= TaskState::Starting && state != TaskState::Rejected;
-        Some(((state == TaskState::Running, has_begun, created_version(task)), name, &task.id))
+        let is_explicit = name == task.spec().container().name;
+        Some((
+            (is_explicit, state == TaskState::Running, has_begun, created_version(task)),
+            name,
+            &task.id,
+        ))
     });
     let mut ranked: Vec<_> = ranked.collect();
     ranked.sort();

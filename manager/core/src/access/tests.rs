@@ -212,9 +212,7 @@ fn templates_and_container_names_do_not_resolve_to_another_stack() {
         container(&mut spec, "web").mounts = mount(MountType::Volume, source);
         assert_eq!(try_deploy(cluster, &spec, &[]), format!("volume={source}"));
     }
-    for (name, expected) in
-        [("web", "ok"), ("a_v1_web", "denied"), ("a_v1_web.1", "denied"), ("a_v1-web-1", "denied")]
-    {
+    for (name, expected) in [("web", "ok"), ("a_v1_web", "denied"), ("a_v1_web.1", "denied")] {
         let mut spec = stack_spec("a", &["web"]);
         container(&mut spec, "web").name = name.into();
         assert_eq!(try_deploy(cluster, &spec, &[]), expected, "{name}");

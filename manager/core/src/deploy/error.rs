@@ -179,6 +179,19 @@ pub enum DeployError {
         /// The service that uses the name.
         owner: String,
     },
+    /// The default names of a new service's containers collide with those of another service.
+    #[error(
+        "service {service}: its container names, such as {name}, collide with those of service \
+         {owner}; rename the service or the stack"
+    )]
+    ComposeName {
+        /// The new service.
+        service: String,
+        /// The name of its first container.
+        name: String,
+        /// The service that uses such a name.
+        owner: String,
+    },
     /// An external network does not exist.
     #[error(
         "network {name} is declared external and does not exist; create it with \"ctl network \

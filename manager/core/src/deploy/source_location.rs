@@ -54,6 +54,7 @@ impl DeployError {
                 Some(format!("{}/container_name", service(name)?))
             }
             Self::NotInStack { kind: "service", name, .. }
+            | Self::ComposeName { service: name, .. }
             | Self::Immutable { service: name, .. } => service(name),
             Self::NotInStack { kind: "network", name, .. } | Self::ExternalNetwork { name } => {
                 network(name)

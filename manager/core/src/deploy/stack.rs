@@ -7,6 +7,7 @@ use shoal_proto::net::port::canonicalize;
 use shoal_proto::v1::{PayloadKind, PayloadSpec, PortSpec, ServiceSpec, StackSpec};
 use shoal_proto::{NetworkId, PayloadId, ServiceId, StackId};
 
+use super::compose_names::ComposeNames;
 use super::conflicts::{check_agent_ports, check_container_name};
 use super::network_mode::{self, mode_of};
 use super::{
@@ -332,6 +333,7 @@ impl StackPass<'_, '_, '_> {
         }
         let renamed = rename::detect_renames(self.store, &specs, &self.to_remove);
         restart_dependents::restart_in_stack(self.store, &mut specs, &renamed, self.context);
+        let names = ComposeNames::outside(self.store, self.stack);
         for (declared, mut spec) in self.spec.services.iter().zip(specs) {
             let name = spec.name.clone();
             if let Some(clash) = allocator::find_port_conflict(self.store, &name, &spec.ports)
@@ -341,6 +343,11 @@ impl StackPass<'_, '_, '_> {
             }
             check_agent_ports(self.store, &spec)?;
             check_container_name(self.store, &spec, |owner| self.releases_container_name(owner))?;
+            names.check(
+                &spec,
+                &declared.name,
+                self.store.service_by_name(&name).map(|old| &**old),
+            )?;
             let old = self.store.service_by_name(&name).or(renamed.get(&name).copied());
             let kept =
                 old.and_then(|old| super::manual_scale::keep(self.store, declared, old, &mut spec));
