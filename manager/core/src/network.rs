@@ -19,15 +19,6 @@ use crate::name::{NAME_RULE, is_name};
 use crate::store::{Changes, Key, Network, Object, Stack, Store, is_implicit};
 use crate::{revision, upgrade};
 
-/// Label that lets a network have the same subnet as a host route, such as that of the idle bridge
-/// which a migration leaves in Docker.
-pub(crate) const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
-
-/// Returns whether the network has the [`SHARED_SUBNET_LABEL`].
-pub(crate) fn shares_subnet(spec: &NetworkSpec) -> bool {
-    spec.labels.get(SHARED_SUBNET_LABEL).is_some_and(|value| value == "true")
-}
-
 /// An invalid field in a network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FieldError {
@@ -412,7 +403,7 @@ mod tests {
             ("172.20.0.0/24", "true", false),
         ] {
             let mut spec = spec("app", subnet, "");
-            spec.labels.insert(SHARED_SUBNET_LABEL.to_owned(), label.to_owned());
+            spec.labels.insert(allocator::SHARED_SUBNET_LABEL.to_owned(), label.to_owned());
             let (created, _) =
                 cluster.propose(|store, context, changes| create(store, spec, context, changes));
             assert_eq!(created.is_ok(), is_allowed, "{subnet} {label}");

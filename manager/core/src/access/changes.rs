@@ -217,8 +217,8 @@ impl Policy<'_> {
             self.check_new_name(GrantKind::Network, &spec.name)?;
         }
         self.check_fields(spec).map_err(|denied| denied.within("network", &spec.name))?;
-        if crate::network::shares_subnet(spec) {
-            let label = crate::network::SHARED_SUBNET_LABEL;
+        if crate::allocator::shares_subnet(spec) {
+            let label = crate::allocator::SHARED_SUBNET_LABEL;
             return Err(Denied::Admin {
                 subject: format!("network {}: the label {label}", spec.name),
             });

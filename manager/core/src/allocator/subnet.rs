@@ -27,6 +27,15 @@ const PREFIX_LENGTH: u8 = 22;
 /// `PREFIX_LENGTH`.
 const SHARED_PREFIX_LENGTH: u8 = 16;
 
+/// Label that lets a network have the same subnet as a host route, such as that of the idle bridge
+/// which a migration leaves in Docker.
+pub(crate) const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
+
+/// Returns whether the network has the [`SHARED_SUBNET_LABEL`].
+pub(crate) fn shares_subnet(spec: &NetworkSpec) -> bool {
+    spec.labels.get(SHARED_SUBNET_LABEL).is_some_and(|value| value == "true")
+}
+
 /// The subnets and gateway allocated to a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SubnetAllocation {
@@ -259,7 +268,7 @@ fn routes<'a>(
     subnet: IpNet,
 ) -> impl Iterator<Item = (&'a Arc<Node>, IpNet)> {
     let only: Option<NodeId> = spec.node_id.parse().ok();
-    let shared = crate::network::shares_subnet(spec).then(|| subnet.trunc());
+    let shared = shares_subnet(spec).then(|| subnet.trunc());
     store.nodes().filter(move |node| only.is_none_or(|id| id == node.id)).filter_map(move |node| {
         let route = host_routes::routes(node)
             .find(|route| overlaps(route, &subnet) && Some(*route) != shared);
