@@ -72,7 +72,8 @@ pub(super) async fn update(
         return Ok(Json(json!({ "Warnings": null })));
     }
     let current = service.spec.unwrap_or_default();
-    let mut spec = merge::apply(&current, parse(&mut api, &document).await?, (major, minor))?;
+    let new = parse(&mut api, &document).await?;
+    let mut spec = merge::apply(&current, new, (major, minor), merge::is_sent_back(&document.0))?;
     let registry_auth = registry_auth(&headers, image(&spec))?;
     let mut warnings = pin_image(&api, &mut spec, Some(&current), registry_auth.as_ref()).await;
     let request =

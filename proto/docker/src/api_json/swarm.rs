@@ -70,9 +70,9 @@ pub fn service(service: &Service, with_defaults: bool) -> Json {
 }
 
 /// Encodes Docker's `swarm.ServiceSpec`.
-pub(crate) fn service_spec(spec: &ServiceSpec) -> Json {
+pub(crate) fn service_spec(spec: &ServiceSpec, with_defaults: bool) -> Json {
     let mut shown = mapping::service::show(spec).to_json();
-    encode_service_spec(&mut shown, spec, false);
+    encode_service_spec(&mut shown, spec, with_defaults);
     shown
 }
 

@@ -133,6 +133,11 @@ impl CreateRequest {
         settings.read(CONFIG, "Config", body)?;
         settings.read(HOST_CONFIG, "HostConfig", host)?;
         host_config::finish(&mut settings)?;
+        // An inspect response, which always names the runtime, shows the default mode as "private".
+        // Only the default lets other containers join the namespace.
+        if settings.spec.ipc_mode == "private" && host["Runtime"] == "runc" {
+            settings.spec.ipc_mode.clear();
+        }
         let mut config = to_repeat(CONFIG, body);
         config.retain(|_, value| !value.is_null());
         settings.config.docker_settings = json!({

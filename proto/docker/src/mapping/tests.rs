@@ -165,7 +165,7 @@ fn every_service_field_survives_a_round_trip() {
         }
         body[key] = value;
         let spec = service::parse(&body).unwrap();
-        let again = service::parse(&api_json::service_spec(&spec)).unwrap();
+        let again = service::parse(&api_json::service_spec(&spec, false)).unwrap();
         assert_eq!(again, spec, "the view loses or changes a setting");
         specs.push(proto_json(&spec));
     }
@@ -195,4 +195,13 @@ fn view_repeats_the_notation_of_the_request() {
         assert!(key == "PortBindings" || shown["HostConfig"][key] == *sent, "{key}");
     }
     assert_eq!(shown["HostConfig"]["Runtime"], "runc");
+}
+
+#[test]
+fn recreated_container_keeps_the_default_ipc_mode() {
+    let shown = inspect(&create(&json!({ "Image": "web" })));
+    assert_eq!(shown["HostConfig"]["IpcMode"], "private");
+    assert_eq!(create(&shown).spec().ipc_mode, "");
+    let explicit = json!({ "Image": "web", "HostConfig": { "IpcMode": "private" } });
+    assert_eq!(create(&explicit).spec().ipc_mode, "private");
 }

@@ -41,7 +41,16 @@ const LATER_FIELDS: [(&str, ApiVersion); 14] = [
     ("Mounts.ImageOptions", (1, 48)),
 ];
 
+/// Returns whether a request is an edited copy of a response. Clients that build a spec themselves
+/// do not name the runtime.
+pub fn is_sent_back(document: &Value) -> bool {
+    document["TaskTemplate"]["Runtime"] == "container"
+}
+
 /// Returns `current` with the changes that a client of API `version` has made in `new`.
+///
+/// In a spec that [`is_sent_back`], default values may stem from `insertDefaults` and are no change.
+/// Otherwise they are stored, because the client expects to read them back.
 ///
 /// # Errors
 /// Fails if Docker's form of `current` cannot be parsed.
@@ -49,8 +58,9 @@ pub fn apply(
     current: &ServiceSpec,
     mut new: ServiceSpec,
     version: ApiVersion,
+    is_sent_back: bool,
 ) -> Result<ServiceSpec> {
-    let mut seen = crate::api_json::service_spec(current);
+    let mut seen = crate::api_json::service_spec(current, is_sent_back);
     for (path, _) in LATER_FIELDS.into_iter().filter(|(_, added)| version < *added) {
         clear(&mut seen["TaskTemplate"]["ContainerSpec"], path);
     }
@@ -60,8 +70,7 @@ pub fn apply(
     }
     let mut merged = current.clone();
     merged.merge(&base, &new);
-    // A client that sets the default policy expects to read it back.
-    if new.task().restart.is_some() {
+    if !is_sent_back && new.task().restart.is_some() {
         merged.task.get_or_insert_default().restart.get_or_insert_default();
     }
     if base.ports != new.ports {

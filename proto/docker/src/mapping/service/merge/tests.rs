@@ -69,9 +69,9 @@ fn native() -> ServiceSpec {
 }
 
 fn edited(version: ApiVersion, edit: impl FnOnce(&mut Value)) -> ServiceSpec {
-    let mut json = service_spec(&native());
+    let mut json = service_spec(&native(), false);
     edit(&mut json);
-    apply(&native(), service::parse(&json).unwrap(), version).unwrap()
+    apply(&native(), service::parse(&json).unwrap(), version, is_sent_back(&json)).unwrap()
 }
 
 #[test]
@@ -91,11 +91,18 @@ fn normalization_by_the_client_changes_nothing() {
 }
 
 #[test]
+fn inserted_defaults_that_are_sent_back_change_nothing() {
+    assert_eq!(edited(LATEST, |json| *json = service_spec(&native(), true)), native());
+}
+
+#[test]
 fn explicit_defaults_can_be_read_back() {
-    let shown = service_spec(&edited(LATEST, |json| {
+    let merged = edited(LATEST, |json| {
+        json["TaskTemplate"]["Runtime"] = Value::Null;
         json["UpdateConfig"] = json!({ "Parallelism": 1, "Monitor": 5_000_000_000_u64 });
         json["TaskTemplate"]["RestartPolicy"] = json!({ "Condition": "any" });
-    }));
+    });
+    let shown = service_spec(&merged, false);
     assert_eq!(shown["UpdateConfig"]["Monitor"], 5_000_000_000_u64);
     assert_eq!(shown["TaskTemplate"]["RestartPolicy"]["Condition"], "any");
 }
@@ -136,8 +143,8 @@ fn every_field_can_be_read_back_set_and_cleared() {
     let (full, empty) = (parse(include_str!("../../full_service.json")), parse("{}"));
     assert_eq!(parse(&service::show(&full).to_json_text()), full);
     let advice = "list every mapped field in `mergeable!`";
-    assert_eq!(apply(&empty, full.clone(), LATEST).unwrap(), full, "{advice}");
-    assert_eq!(apply(&full, empty.clone(), LATEST).unwrap(), empty);
+    assert_eq!(apply(&empty, full.clone(), LATEST, false).unwrap(), full, "{advice}");
+    assert_eq!(apply(&full, empty.clone(), LATEST, false).unwrap(), empty);
 }
 
 #[test]
