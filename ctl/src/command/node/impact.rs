@@ -1,7 +1,9 @@
 //! Shows how draining or removing a node affects data and services, and requires consent.
 
 use shoal_proto::StatusExt;
-use shoal_proto::v1::{ErrorReason, GetNodeImpactRequest, NodeImpact, RemoveNodeRequest};
+use shoal_proto::v1::{
+    ErrorReason, GetNodeImpactRequest, ListServicesRequest, NodeImpact, RemoveNodeRequest,
+};
 use tonic::Status;
 
 use crate::client::Client;
@@ -49,6 +51,16 @@ pub(super) async fn remove(client: &mut Client, node: &str, force: bool) -> anyh
             "Tasks wait for their data until you run \"ctl node reclaim\", or \"ctl volume \
              restore\", \"adopt\" or \"reset\".",
         );
+    }
+    // A compromised node may have reported these stops before its tasks moved.
+    for summary in client.list(ListServicesRequest::default()).await? {
+        if summary.counts.is_some_and(|counts| counts.stopped > 0) {
+            let name = summary.service.unwrap_or_default().spec.unwrap_or_default().name;
+            output::note(format!(
+                "Service {name} has stopped containers. Those on other nodes stay stopped until \
+                 you run \"ctl service start {name}\"."
+            ));
+        }
     }
     let request = |accept_impact| RemoveNodeRequest { node: node.to_owned(), force, accept_impact };
     match client.control.remove_node(request(false)).await {

@@ -26,6 +26,8 @@ pub(super) fn for_next_task(
             && last.spec_version == spec_version
             && last.desired < TaskState::Remove
             && !last.dormant
+            // The reports of a removed node are not trusted.
+            && last.node.is_some()
             && !service.has_retired(last)
     });
     if is_stopped { ManualStop::Inherited } else { ManualStop::Unspecified }

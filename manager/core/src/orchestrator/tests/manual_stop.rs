@@ -88,13 +88,19 @@ fn replacement_inherits_the_stop_and_is_withheld_from_old_nodes() {
 }
 
 #[test]
-fn start_update_and_rescaling_end_the_stop() {
+fn node_removal_start_update_and_rescaling_end_the_stop() {
     fn cancel(cluster: &mut Cluster) {
         let web = web(cluster);
         cluster
             .commit(|store, context, changes| manual_stop::cancel(store, &web, context, changes));
     }
-    let actions: [fn(&mut Cluster); 5] = [
+    let actions: [fn(&mut Cluster); 6] = [
+        |cluster| {
+            evict(cluster, true);
+            cluster.commit(|store, context, changes| {
+                crate::node::release_tasks(store, &node(1), context, changes)
+            });
+        },
         cancel,
         |cluster| {
             evict(cluster, false);
