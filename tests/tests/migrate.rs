@@ -16,7 +16,7 @@ const PROJECT: &str = "services:
     volumes: ['data:/data', /anonymous]
     networks: {default: {ipv4_address: 172.28.0.5}}
 networks:
-  default: {ipam: {config: [{subnet: 172.28.0.0/24}]}}
+  default: {external: true, name: shop_default}
 volumes:
   data: {external: true, name: shop_data}
 ";

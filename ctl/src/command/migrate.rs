@@ -6,9 +6,11 @@
 mod autostart;
 mod container;
 mod docker;
+mod fallback;
 mod images;
 mod journal;
 mod list;
+mod listeners;
 mod machine;
 mod originals;
 mod plan;
@@ -59,7 +61,8 @@ pub(crate) struct Migrate {
     #[arg(short, long, requires = "project")]
     yes: bool,
 
-    /// Accept the risks that the plan lists, such as files that differ from what runs
+    /// Accept the risks that the plan lists, such as files that differ from what runs; with
+    /// --undo, accept volumes that Docker has recreated
     #[arg(long, requires = "project")]
     force: bool,
 
@@ -68,7 +71,7 @@ pub(crate) struct Migrate {
     overwrite: bool,
 
     /// Remove the stack and return to Docker, whose volumes lack all writes made under Shoal
-    #[arg(long, requires = "project", conflicts_with_all = ["force", "overwrite", "file", "project_directory", "env_file", "profile"])]
+    #[arg(long, requires = "project", conflicts_with_all = ["overwrite", "file", "project_directory", "env_file", "profile"])]
     undo: bool,
 
     /// Maximum time for the stack to become healthy; 0 waits indefinitely

@@ -1,4 +1,5 @@
-//! Finds systemd units and cron jobs that would start the project in Docker again.
+//! Finds systemd units and cron jobs that would start the project in Docker again, or that
+//! use its containers or volumes there, as backups do.
 //!
 //! This is a text search. It follows a script that a job names, but no further.
 
@@ -18,7 +19,8 @@ const MAX_SCRIPT_BYTES: u64 = 64 << 10;
 pub(super) struct Project<'a> {
     pub(super) name: &'a str,
     pub(super) dir: &'a str,
-    pub(super) containers: Vec<&'a str>,
+    /// Names of the containers and volumes.
+    pub(super) objects: Vec<&'a str>,
 }
 
 /// Returns a message for each job on the host whose root directory is `root`.
@@ -32,20 +34,23 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
             .collect()
     };
     let mut jobs = files(&CRONTABS);
-    jobs.retain(|path| read(path).lines().any(|line| project.is_started_by(line)));
-    jobs.extend(files(&SCRIPTS).into_iter().filter(|path| project.is_started_by(&read(path))));
+    jobs.retain(|path| read(path).lines().any(|line| project.is_used_by(line)));
+    jobs.extend(files(&SCRIPTS).into_iter().filter(|path| project.is_used_by(&read(path))));
     for path in jobs {
-        found.push(format!("{} starts the project in Docker; remove that job", path.display()));
+        found.push(format!(
+            "{} starts or uses the project in Docker; remove that job, or change it to ctl",
+            path.display()
+        ));
     }
     let mut targets = children(&root.join(UNIT_DIRS[0]));
     targets.retain(|dir| dir.extension().is_some_and(|end| end == "wants" || end == "requires"));
     for link in targets.iter().flat_map(|dir| children(dir)) {
         let name = link.file_name().unwrap_or_default().to_string_lossy();
-        if project.is_started_by(&unit_text(root, &name)) {
+        if project.is_used_by(&unit_text(root, &name)) {
             // Stopping a service would often run `docker compose down`.
             let now = if name.ends_with(".timer") { "--now " } else { "" };
             found.push(format!(
-                "{name} starts the project in Docker; run \"systemctl disable {now}{name}\""
+                "{name} starts or uses the project in Docker; run \"systemctl disable {now}{name}\""
             ));
         }
     }
@@ -56,8 +61,7 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
         let text = unit_text(root, name);
         let is_attached = !words(&text).any(|word| matches!(word, "-d" | "--detach" | "--wait"));
         let restarts = text.lines().rev().find_map(|line| line.strip_prefix("Restart="));
-        if is_attached && restarts.is_some_and(|when| when != "no") && project.is_started_by(&text)
-        {
+        if is_attached && restarts.is_some_and(|when| when != "no") && project.is_used_by(&text) {
             found.push(format!(
                 "{name} restarts the project when it stops; set Restart=no and remove ExecStop \
                  with \"systemctl edit --full {name}\""
@@ -70,7 +74,7 @@ pub(super) fn find(root: &Path, project: &Project<'_>) -> Vec<String> {
 }
 
 impl Project<'_> {
-    fn is_started_by(&self, job: &str) -> bool {
+    fn is_used_by(&self, job: &str) -> bool {
         let paths = words(job).filter(|word| word.starts_with('/'));
         let scripts = paths.map(|path| read(Path::new(path))).filter(|text| text.starts_with("#!"));
         let text = scripts.fold(job.to_owned(), |all, script| all + "\n" + &script);
@@ -81,14 +85,18 @@ impl Project<'_> {
                 || self.dir.len() > 1 && Path::new(word).starts_with(self.dir)
                 || in_home.is_some_and(|rest| Path::new(self.dir).ends_with(rest))
         });
+        let names_object = all
+            .iter()
+            .flat_map(|word| word.split(['/', ':', ',']))
+            .any(|part| self.objects.contains(&part));
         text.replace("\\\n", " ").lines().any(|line| {
             let has = |any: &[&str]| {
-                words(line).any(|word| any.contains(&word.rsplit('/').next().unwrap_or(word)))
+                words(line).any(|word| word.split('/').any(|part| any.contains(&part)))
             };
             is_named
                 && has(&["compose", "docker-compose"])
-                && has(&["up", "start", "restart", "run"])
-                || has(&["docker"]) && has(&["start", "restart"]) && has(&self.containers)
+                && has(&["up", "start", "restart", "run", "exec", "cp"])
+                || has(&["docker"]) && names_object
         })
     }
 }
@@ -140,7 +148,8 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text.replace("ROOT", root.path().to_str().unwrap())).unwrap();
         }
-        let project = Project { name: "shop", dir: "/srv/shop", containers: vec!["shop-db-1"] };
+        let project =
+            Project { name: "shop", dir: "/srv/shop", objects: vec!["shop-db-1", "shop_data"] };
         find(root.path(), &project).len()
     }
 
@@ -150,6 +159,10 @@ mod tests {
             ("@reboot cd /srv/shop && docker compose up -d", 1),
             ("@reboot /usr/bin/docker-compose -f /srv/shop/app.yml start", 1),
             ("@daily docker restart shop-db-1", 1),
+            ("@daily docker exec shop-db-1 pg_dump", 1),
+            ("@daily docker run -v shop_data:/data backup", 1),
+            ("@daily tar -c /var/lib/docker/volumes/shop_data/_data", 1),
+            ("@daily ctl exec shop-db-1 pg_dump", 0),
             ("@reboot ROOT/boot.sh", 1),
             ("# @reboot cd /srv/shop && docker compose up -d", 0),
             ("@reboot cd /srv/shop2 && docker compose up -d\n@daily ls /srv/shop", 0),

@@ -1,5 +1,6 @@
 //! The durable record of a migration: `migrations/PROJECT.json` in the agent's data directory.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
@@ -45,10 +46,23 @@ pub(super) struct Journal {
     pub(super) containers: Vec<Original>,
     /// Names of the copied volumes. The first task replaces the labels of a named volume.
     pub(super) volumes: Vec<String>,
+    /// The volumes that Docker's containers mounted.
+    pub(super) sources: Vec<Source>,
+    /// The published TCP ports on which each service listened in Docker, by full service name.
+    pub(super) listeners: BTreeMap<String, BTreeSet<u32>>,
     /// Whether clients may have written to Shoal's copies of the volumes.
     pub(super) has_writes: bool,
     /// When the last changes were copied.
     pub(super) copied_at: Option<Timestamp>,
+}
+
+/// A volume of a Docker container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) container: String,
+    pub(super) volume: String,
+    /// Unix time of the volume's creation, which tells it from a later volume of the same name.
+    pub(super) created: Option<i64>,
 }
 
 impl Journal {

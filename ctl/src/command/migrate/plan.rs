@@ -1,6 +1,7 @@
 //! Decides what a migration does, and what stands in its way. Only [`Plan::print`] performs I/O.
 
 mod drift;
+mod external_networks;
 mod neighbors;
 mod privileges;
 mod services;
@@ -16,7 +17,8 @@ use serde_json::Value;
 use shoal_compose::ProjectPath;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::v1::{
-    ClusterVolume, CreateVolumeRequest, ServiceSpec, StackSpec, SyncVolumeRequest, Volume,
+    ClusterVolume, CreateVolumeRequest, Network, NetworkSpec, ServiceSpec, StackSpec,
+    SyncVolumeRequest, Volume,
 };
 
 use super::container::Container;
@@ -41,6 +43,7 @@ pub(super) struct Facts {
     pub(super) changes: BTreeMap<String, Value>,
     pub(super) node_id: String,
     pub(super) shoal_volumes: Vec<Volume>,
+    pub(super) shoal_networks: Vec<Network>,
     pub(super) records: Vec<ClusterVolume>,
     pub(super) may_overwrite: bool,
     /// The journal of an interrupted attempt, which may have stopped containers.
@@ -87,6 +90,8 @@ pub(super) struct Plan {
     pub(super) sizes: BTreeMap<String, u64>,
     /// External volumes whose data is not in Docker's directory, such as NFS exports.
     pub(super) attached: Vec<CreateVolumeRequest>,
+    /// External networks to create.
+    pub(super) networks: Vec<NetworkSpec>,
     /// Shoal's volumes that are deleted first.
     pub(super) replaced: Vec<String>,
     /// Whether clients can reach a service without a published port.
@@ -107,6 +112,7 @@ impl Plan {
         drift::check(facts, stack, &mut plan);
         storage::select(facts, stack, &mut plan);
         services::adjust(facts, stack, &mut plan);
+        external_networks::select(facts, stack, &mut plan);
         neighbors::check(facts, stack, &mut plan);
         plan
     }
@@ -146,9 +152,10 @@ impl Plan {
                 None => format!("{name} ({size})"),
             }
         });
-        let sections: [(&str, BTreeSet<String>); 6] = [
+        let sections: [(&str, BTreeSet<String>); 7] = [
             ("Services", self.services.iter().cloned().collect()),
             ("Volumes to copy", copies.collect()),
+            ("Networks to create", self.networks.iter().map(|one| one.name.clone()).collect()),
             ("Used in place", self.in_place.clone()),
             ("Warnings", self.warnings.iter().cloned().collect()),
             ("Risks", self.risks.iter().cloned().collect()),
@@ -156,7 +163,9 @@ impl Plan {
         ];
         for (heading, entries) in sections.iter().filter(|(_, entries)| !entries.is_empty()) {
             output::line(format!("{heading}:"))?;
-            let mut lines = entries.iter().flat_map(|entry| entry.lines());
+            // Only errors span lines. Elsewhere, a newline comes from a file name and is escaped.
+            let is_break = |character: char| character == '\n' && *heading == "Errors";
+            let mut lines = entries.iter().flat_map(|entry| entry.split_terminator(is_break));
             lines.try_for_each(|line| output::line(format!("  {line}")))?;
         }
         Ok(())

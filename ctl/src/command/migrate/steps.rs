@@ -8,8 +8,8 @@ use anyhow::{Context, bail, ensure};
 use shoal_deploy::DeployState;
 use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{
-    DeployStackResponse, GetInfoResponse, GetStackRequest, ListContainersRequest, OpenStackRequest,
-    RemoveStackRequest,
+    CreateNetworkRequest, DeployStackResponse, GetInfoResponse, GetStackRequest,
+    ListContainersRequest, OpenStackRequest, RemoveStackRequest,
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
@@ -21,7 +21,7 @@ use super::journal::{Journal, JournalFile};
 use super::machine::{Engines, StackState, Step};
 use super::survey::{self, MONITOR_PERIOD, Survey};
 use super::volumes::{self, Transfer};
-use super::{Migrate, images, originals};
+use super::{Migrate, fallback, images, listeners, originals};
 use crate::client::Client;
 use crate::command::stack::deploy_error;
 use crate::stream_resume::with_retry;
@@ -121,7 +121,7 @@ impl<'a> Migration<'a> {
             }
             Step::CheckDocker => self.check_docker().await?,
             Step::Deploy => self.deploy().await?,
-            Step::AwaitHealth => self.await_health().await?,
+            Step::AwaitHealth => self.await_health(journal).await?,
             Step::Open => {
                 output::note("Opening the ports");
                 let request = OpenStackRequest { stack: project.to_owned() };
@@ -157,6 +157,12 @@ impl<'a> Migration<'a> {
         images::copy(client, &self.docker, &plan.images, &mut loaded.stack.spec).await?;
         output::note("Copying volumes");
         volumes::remove(client, &self.info.node_id, &plan.replaced).await?;
+        for spec in &plan.networks {
+            client
+                .control
+                .create_network(CreateNetworkRequest { spec: Some(spec.clone()) })
+                .await?;
+        }
         for request in &plan.attached {
             client.volumes.create_volume(request.clone()).await?;
         }
@@ -167,11 +173,34 @@ impl<'a> Migration<'a> {
             volumes::copy_changes(&mut self.transfers, false).await?;
         }
         journal.volumes = plan.copies.keys().cloned().collect();
-        let planned = plan.container_ids.clone();
+        self.record_docker(journal).await
+    }
+
+    /// Enters in the journal what can be seen only before Docker's containers stop.
+    async fn record_docker(&self, journal: &mut Journal) -> anyhow::Result<()> {
+        let Survey { plan, loaded, .. } = self.survey.as_ref().context("no plan")?;
+        let containers = self.replicas().await?;
         ensure!(
-            start_times(&self.replicas().await?).keys().eq(&planned),
+            start_times(&containers).keys().eq(&plan.container_ids),
             "the project's containers have changed since the plan; run the command again"
         );
+        journal.sources = fallback::sources(&containers);
+        let mut before = std::mem::take(&mut journal.listeners);
+        for service in &loaded.stack.spec.services {
+            let Some(spec) = &service.spec else { continue };
+            let mut ports =
+                before.remove(&spec.name).filter(|_| journal.is_interrupted()).unwrap_or_default();
+            ports.extend(
+                containers
+                    .iter()
+                    .filter(|one| one.service() == service.name)
+                    .flat_map(listeners::of),
+            );
+            ports.retain(|port| spec.ports.iter().any(|one| one.target_ports().contains(port)));
+            if !ports.is_empty() {
+                journal.listeners.insert(spec.name.clone(), ports);
+            }
+        }
         Ok(())
     }
 
@@ -216,7 +245,7 @@ impl<'a> Migration<'a> {
         Ok(())
     }
 
-    async fn await_health(&self) -> anyhow::Result<()> {
+    async fn await_health(&self, journal: &Journal) -> anyhow::Result<()> {
         output::note("Waiting for the stack to become healthy");
         let timeout = Some(self.args.timeout).filter(|timeout| !timeout.is_zero());
         let options = WaitOptions { timeout, monitor: MONITOR_PERIOD, quiet: false };
@@ -229,12 +258,17 @@ impl<'a> Migration<'a> {
                 }
             }
         };
-        let code = tokio::select! {
-            code = watch_rollout(&mut client, awaited, self.deployed.stack.as_ref(), options) => code?,
-            error = second_writer => return Err(error),
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let healthy = async {
+            let code =
+                watch_rollout(&mut client, awaited, self.deployed.stack.as_ref(), options).await?;
+            ensure!(code == ExitCode::SUCCESS, "interrupted");
+            listeners::wait(&client, &self.info.node_id, &journal.listeners, deadline).await
         };
-        ensure!(code == ExitCode::SUCCESS, "interrupted");
-        Ok(())
+        tokio::select! {
+            result = healthy => result,
+            error = second_writer => Err(error),
+        }
     }
 
     async fn remove_stack(&mut self) -> anyhow::Result<()> {

@@ -10,7 +10,8 @@ use shoal_deploy::{DeployOptions, DeployState};
 use shoal_proto::api::time::proto_duration;
 use shoal_proto::units::bytesize::ByteSize;
 use shoal_proto::v1::{
-    FileChoices, GetInfoResponse, RolloutOptions, SecretChoice, StackCutover, VolumeReplicas,
+    FileChoices, GetInfoResponse, ListNetworksRequest, RolloutOptions, SecretChoice, StackCutover,
+    VolumeReplicas,
 };
 
 use super::container::Container;
@@ -78,11 +79,14 @@ pub(super) async fn run(
     };
     let (mut loaded, deploy_command) = origin.load(&migration.args.files)?;
     let mut plan = Plan::new(&facts, &mut loaded.stack.spec);
-    let containers = facts.own.iter().map(Container::name).collect();
-    plan.risks.extend(autostart::find(
-        Path::new("/"),
-        &autostart::Project { name: project, dir, containers },
-    ));
+    let objects = facts
+        .own
+        .iter()
+        .map(Container::name)
+        .chain(plan.copies.keys().map(String::as_str))
+        .collect();
+    let jobs = autostart::find(Path::new("/"), &autostart::Project { name: project, dir, objects });
+    plan.risks.extend(jobs);
     measure(migration, &facts, &mut plan).await?;
     match migration.stack_state().await? {
         StackState::Absent => simulate(migration, &loaded, &mut plan).await?,
@@ -109,6 +113,7 @@ async fn gather(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Res
         volumes: docker.get("/volumes").await?["Volumes"].take(),
         networks: docker.get("/networks").await?,
         shoal_volumes: volumes::list(client).await?,
+        shoal_networks: client.list(ListNetworksRequest::default()).await?,
         records: records::list(client).await?,
         node_id: migration.info.node_id.clone(),
         may_overwrite: migration.args.overwrite,
@@ -181,7 +186,13 @@ async fn simulate(
     plan: &mut Plan,
 ) -> anyhow::Result<()> {
     let mut stack = loaded.stack.clone();
-    // External volumes exist only after the copy.
+    // External networks and volumes exist only after the copy.
+    for network in &mut stack.spec.networks {
+        let name = network.spec.as_ref().map(|spec| &spec.name);
+        if let Some(spec) = plan.networks.iter().find(|spec| Some(&spec.name) == name) {
+            (network.external, network.spec) = (false, Some(spec.clone()));
+        }
+    }
     let is_pending = |name: &String| {
         plan.copies.contains_key(name) || plan.attached.iter().any(|one| one.name == *name)
     };

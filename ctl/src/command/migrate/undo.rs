@@ -11,7 +11,7 @@ use super::journal::{Journal, Phase};
 use super::machine::{self, Engines, StackState};
 use super::plan::abridge;
 use super::steps::Migration;
-use super::volumes;
+use super::{fallback, volumes};
 use crate::command::volume::records;
 use crate::ui::output;
 
@@ -27,14 +27,8 @@ pub(super) async fn run(
     let existing = migration.replicas().await?;
     let exists = |name: &str| existing.iter().any(|container| container.name() == name);
     journal.containers.retain(|one| one.was_running || exists(&one.name));
-    let names = journal.containers.iter().map(|one| one.name.as_str());
-    let missing: Vec<&str> = names.filter(|name| !exists(name)).collect();
-    ensure!(
-        missing.is_empty(),
-        "Docker no longer has {}; check that its volumes still exist, run \"docker compose \
-         create\" in the project's directory, and try again",
-        missing.join(", ")
-    );
+    let networks = migration.docker.get("/networks").await?;
+    fallback::check(journal, &existing, &networks, migration.args.force)?;
     if journal.has_writes || migration.stack_state().await? == StackState::Open {
         print_writes(migration, journal).await?;
         output::lines(

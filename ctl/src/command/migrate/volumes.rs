@@ -16,6 +16,7 @@ use tonic::{Code, Status, Streaming};
 use crate::client::Client;
 use crate::command::stack::remove_volume;
 use crate::command::volume::records;
+use crate::ui::output;
 
 /// The label of a copy. Its value is the project's name.
 pub(super) const PROJECT_LABEL: &str = "shoal.migrate.project";
@@ -92,7 +93,8 @@ pub(super) async fn await_report(client: &Client, node_id: &str, name: &str) -> 
 
 /// Returns a volume's name, and the mount of an anonymous copy.
 pub(super) fn describe(volume: &Volume) -> String {
-    let mount = volume.labels.get(MOUNT_LABEL).map(|mount| format!(" ({mount})"));
+    let mount =
+        volume.labels.get(MOUNT_LABEL).map(|mount| format!(" ({})", output::sanitize(mount)));
     format!("{}{}", volume.name, mount.unwrap_or_default())
 }
 

@@ -75,8 +75,11 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
     });
     keys.extend(labels.map(|(key, _)| format!("labels.{key}")));
 
-    let entrypoint =
+    let mut entrypoint =
         if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
+    if entrypoint == [""] {
+        entrypoint.clear();
+    }
     let args = if own.overrides_args() || !own.command.is_empty() {
         own.args.clone()
     } else {
@@ -90,7 +93,7 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
         let address = port.address().filter(|address| !address.is_unspecified());
         (address, port.published_port, port.target_port, port.protocol)
     };
-    let fixed = spec.ports.iter().filter(|port| port.published_port != 0);
+    let fixed = spec.ports.iter().filter(|port| port.published_port != 0 && !port.single_target);
     let ports: BTreeSet<_> = fixed.flat_map(|port| port.individual_ports()).map(port_key).collect();
     let published: BTreeSet<_> = container.ports().into_iter().map(port_key).collect();
     // Compose 1 joined the names of built images with an underscore.

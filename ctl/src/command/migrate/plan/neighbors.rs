@@ -114,7 +114,9 @@ fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
         let remaining = members.clone().find(|other| other.is_active()).map(describe);
         let members: Vec<String> = members.map(describe).collect();
         if joined.contains(name) && !members.is_empty() {
-            plan.warnings.push(format!(
+            let is_in_use = remaining.is_some() && name != "bridge";
+            let findings = if is_in_use { &mut plan.risks } else { &mut plan.warnings };
+            findings.push(format!(
                 "network {name} is shared with {}; containers in Docker and in Shoal cannot reach \
                  each other through it",
                 abridge(&members)
@@ -138,7 +140,9 @@ fn take_subnets(bridge: &Value, remaining: Option<&str>, stack: &mut StackSpec, 
     let taken: Vec<IpNet> = items(&bridge["IPAM"]["Config"])
         .filter_map(|one| text(&one["Subnet"]).parse().ok())
         .collect();
-    for spec in stack.networks.iter_mut().filter_map(|one| one.spec.as_mut()) {
+    for spec in
+        stack.networks.iter_mut().filter_map(|one| one.spec.as_mut()).chain(&mut plan.networks)
+    {
         let own = [&spec.subnet, &spec.subnet6].map(|one| one.parse::<IpNet>().ok());
         let Some(subnet) = own.into_iter().flatten().find(|one| taken.contains(one)) else {
             continue;

@@ -179,7 +179,7 @@ fn reports_what_stays_in_docker() {
     let (plan, _) = planned(&facts, &format!("{DB}{network}"));
     assert_has(&plan.errors, "shop-other-1 also writes to volume shop_data");
     assert_has(&plan.errors, "still uses 172.20.1.0/24");
-    assert_has(&plan.warnings, "network shop_default is shared with shop-other-1");
+    assert_has(&plan.risks, "network shop_default is shared with shop-other-1");
     assert!(plan.warnings[0].ends_with("stay in Docker: /app/app.db"), "{plan:#?}");
 }
 
