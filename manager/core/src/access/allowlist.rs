@@ -10,7 +10,7 @@ use super::{Denied, Policy};
 /// Message names, each with its allowed fields.
 pub(super) const ALLOWED: &[(&str, &str)] = &[
     ("AddressPair", "address address6"),
-    ("BridgeOptions", "disable_icc disable_masquerade host_ip"),
+    ("BridgeOptions", "disable_icc host_ip"),
     ("Affinity", "service topology anti preferred"),
     ("BackupDump", "service command user"),
     (

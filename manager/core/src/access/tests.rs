@@ -162,6 +162,14 @@ fn backup_repository_and_subnet_need_grants() {
     let mut spec = stack_spec("a", &["web"]);
     spec.networks[0].spec.get_or_insert_default().subnet = "192.168.7.0/24".into();
     assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
+    let mut routed = stack_spec("a", &["web"]);
+    routed.networks[0]
+        .spec
+        .get_or_insert_default()
+        .bridge
+        .get_or_insert_default()
+        .disable_masquerade = true;
+    assert_needs(cluster, &routed, "host");
     // Recreating a network needs the same permissions as creating it.
     let cluster = &mut Cluster::default();
     deploy_as_admin(cluster, stack_spec("a", &["web"]));
