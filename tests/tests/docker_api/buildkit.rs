@@ -12,6 +12,9 @@ echo one >f; docker build -t app . 2>&1 | grep '^#[0-9]* [0-9.]* one'
 echo two >f; id=$(docker build -q -t app .)
 test "$(docker run --rm "$id")" = two
 tar -c . | docker build - 2>&1 | grep CACHED
+mkdir real; echo a >real/a; echo b >real/b; ln -s real dir
+printf 'FROM busybox\nRUN --mount=source=link,target=/m --mount=source=dir,target=/d cat /m /d/a' >links
+ln -s dir/b link; docker build -f links . 2>&1 | grep '^#[0-9]* [0-9.]* b$'
 echo 'FORM x' | docker build - 2>&1 | grep Dockerfile:1
 docker build --build-arg BUILDKIT_SYNTAX=other . 2>&1 | grep 'buildx create'
 "#;

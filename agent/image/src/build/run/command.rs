@@ -279,7 +279,12 @@ impl StageBuilder<'_> {
         inputs.key_parts.push(format!("{keyed:?}").into());
         match mount {
             Mount::Bind { from, source, target, writable } => {
+                let named = source.trim_matches('/').to_owned();
                 let (files, part) = self.mount_source(from.as_deref(), source, location).await?;
+                // A symlink can select different parts of identical layers.
+                if part != named {
+                    inputs.key_parts.push(part.as_str().into());
+                }
                 inputs.all.push(Input::Files { files, part, target, writable });
             }
             Mount::Cache { id, sharing, from, source, target, writable, owner } => {
@@ -389,6 +394,13 @@ impl StageBuilder<'_> {
             FileSource::Files(files) => return Ok((files, source.trim_matches('/').to_owned())),
             FileSource::Context(context) => context,
         };
+        // The layer has the files at their real path, without the symlinks that lead there.
+        let (tree, path) = (context.origin.tree.clone(), PathBuf::from(&source));
+        let real = self.solver.store.spawn(move |_| {
+            let found = tree.root().and_then(|root| root.resolve(&path, &tree, true));
+            found.ok().and_then(|found| found.path.to_str().map(str::to_owned))
+        });
+        let part = real.await.map_err(|_| BuildError::Stopped)?;
         let mut put = CopyRequest::whole_context(context, self.solver.now);
         put.parents = true;
         put.sources[0].path.clone_from(&source);
@@ -414,7 +426,7 @@ impl StageBuilder<'_> {
             let keys = async move { Ok(keys) };
             self.cache_result_as(description, cache_records, operation, &done, keys);
         }
-        Ok((files, source.trim_matches('/').to_owned()))
+        Ok((files, part.unwrap_or_else(|| source.trim_matches('/').to_owned())))
     }
 
     /// Prepares the command and its mounts, waiting for any locked caches.
