@@ -41,7 +41,7 @@ END
 diagnostics() {
     project one; prints 'no warnings' docker build --check .
     fails 'buildx create' docker build --build-arg BUILDKIT_SYNTAX=other .
-    fails 'use --label' docker build --load --annotation a=b .
+    prints 'use --label' docker build --load --annotation a=b .
     fails 'not supported' docker build --sbom=true .
     fails 'use type=registry' docker build --cache-to type=local,dest=cache .
     fails 'call=check' docker build --call outline .
@@ -80,7 +80,7 @@ outputs() {
 
 registry() {
     project pushed; name=$REGISTRY/app
-    fails 'denies access' docker build --push -t "$name" .
+    fails 'denies access.*docker login' docker build --push -t "$name" .
     docker login -u ann -p pass "$REGISTRY"
     docker build --push -t "$name" --metadata-file meta --cache-to "$name:cache" .
     docker rmi "$name" "$name:cache"

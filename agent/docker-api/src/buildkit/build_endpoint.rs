@@ -91,6 +91,10 @@ pub(super) async fn build(
     let build = buildkit.build_ids.get_or_create(&id);
     let end_on_drop = build.ended.clone().drop_guard();
     build.started.notify_one();
+    // Docker CLI 20.10 hangs if a build ends before the CLI has started to serve its session.
+    if let Some(session) = buildkit.session(&query.string("session")).await? {
+        session.ping().await;
+    }
     let body = match query.get("remote") {
         Some("upload-request") => {
             let _ = tokio::time::timeout(UPLOAD_TIMEOUT, build.has_context.notified()).await;

@@ -159,7 +159,8 @@ impl Options {
             }
             "attest" if value.contains("disabled=true") => {}
             "attest" => return Err(unsupported("attestations", USE_BUILDKIT)),
-            "cgroup-parent" | "contextsubdir" | "multi-platform" => {
+            "cgroup-parent" => spec.cgroup_parent = text,
+            "contextsubdir" | "multi-platform" => {
                 return Err(unsupported(&format!("the build option {key}"), "omit it"));
             }
             // These options are read elsewhere, or only describe the build.

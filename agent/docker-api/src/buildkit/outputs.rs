@@ -98,7 +98,8 @@ fn output(
                 return Err(unsupported(&option, "list the registry as insecure in agent.toml"));
             }
             _ if key.starts_with("annotation") => {
-                return Err(unsupported("image annotations", "use --label"));
+                // dockerd's default image store drops them too, so CI jobs pass them everywhere.
+                warnings.push(format!("{key} has no effect: use --label instead"));
             }
             _ => return Err(unsupported(&option, "omit it")),
         }

@@ -169,7 +169,7 @@ async fn unsupported_requests_build_nothing() {
         (request("b", "gateway.v0", "source=buildpacks", ""), "buildx create"),
         (request("c", "dockerfile.v0", "attest:sbom=", ""), "attestations"),
         (request("d", "dockerfile.v0", "context:a=local:a", ""), "needs a session"),
-        (request("e", "dockerfile.v0", "", "annotation.a=b"), "--label"),
+        (request("e", "dockerfile.v0", "", "tar=false"), "extract it"),
         (request("f", "dockerfile.v0", "", "push=true"), "--tag"),
     ] {
         let error = buildx.solve(request).await.unwrap_err();

@@ -105,7 +105,10 @@ fn retry_hint(after: &Option<Duration>) -> String {
 }
 
 fn login_hint(host: &str) -> String {
-    format!("\"ctl login {host}\", with --cluster to share the login with all nodes")
+    format!(
+        "\"ctl login {host}\", with --cluster to share the login with all nodes \
+         (Docker clients: \"docker login {host}\")"
+    )
 }
 
 fn ca_hint(put_at: &Option<PathBuf>) -> String {

@@ -61,6 +61,11 @@ impl Session {
         self.closed.cancelled().await;
     }
 
+    /// Waits until the client has answered a call or has disconnected.
+    pub(crate) async fn ping(&self) {
+        let _ = self.look_up::<()>("/grpc.health.v1.Health/Check", "").await;
+    }
+
     /// Starts a call. The client may send its response headers only after the last request.
     pub(super) fn call<S, R>(&self, method: &'static str, metadata: HeaderMap) -> Call<S, R>
     where
