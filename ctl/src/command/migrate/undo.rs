@@ -29,8 +29,16 @@ pub(super) async fn run(
     journal.containers.retain(|one| one.was_running || exists(&one.name));
     let networks = migration.docker.get("/networks").await?;
     fallback::check(journal, &existing, &networks, migration.args.force)?;
+    let shown = writes(migration, journal).await?;
     if journal.has_writes || migration.stack_state().await? == StackState::Open {
-        print_writes(migration, journal).await?;
+        let since = journal.copied_at.unwrap_or_default();
+        output::line(format!(
+            "Docker's volumes are as of {since:.0}. All later writes to these volumes are left behind:"
+        ))?;
+        shown.iter().try_for_each(|line| output::line(format!("  {line}")))?;
+        if shown.is_empty() {
+            output::line("  (none)")?;
+        }
         output::lines(
             "So are writes that the services still hold in memory.\n\
              Shoal keeps these volumes; read them with \"ctl volume export\".\n\
@@ -48,7 +56,9 @@ pub(super) async fn run(
     machine::undo(migration, journal).await?;
     // Only now is the list complete, because services such as Redis save their data when they stop.
     if journal.has_writes {
-        print_writes(migration, journal).await?;
+        for line in writes(migration, journal).await?.iter().filter(|line| !shown.contains(line)) {
+            output::line(format!("Also left behind in {line}"))?;
+        }
     }
     if !journal.containers.iter().any(|container| container.was_running) {
         output::note("The project was stopped before the migration; start it with Docker Compose.");
@@ -56,37 +66,30 @@ pub(super) async fn run(
     output::line(format!("{project} is back in Docker."))
 }
 
-async fn print_writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Result<()> {
+/// Returns a line for each volume whose writes Docker does not get.
+async fn writes(migration: &mut Migration<'_>, journal: &Journal) -> anyhow::Result<Vec<String>> {
     let (project, since) = (migration.project, journal.copied_at.unwrap_or_default());
-    output::line(format!(
-        "Docker's volumes are as of {since:.0}. All later writes to these volumes are left behind:"
-    ))?;
-    let mut names = Vec::new();
+    let mut lines = Vec::new();
     for volume in volumes::list(&mut migration.client).await? {
         let is_own = volume.labels.get(STACK_LABEL).is_some_and(|stack| stack == project);
-        if volumes::is_copy_for(&volume, project, &journal.volumes)
-            || is_own && volume.options.is_empty() && !volume.anonymous
-        {
-            output::line(format!(
-                "  {}: {}",
+        let is_added = is_own && volume.options.is_empty() && !volume.anonymous;
+        if !volume.stale && (is_added || volumes::is_copy_for(&volume, project, &journal.volumes)) {
+            lines.push(format!(
+                "{}: {}",
                 volumes::describe(&volume),
                 changes(&volume, since.into())
-            ))?;
-            names.push(volume.name);
+            ));
         }
     }
     let prefix = format!("{project}_");
     for record in records::list(&mut migration.client).await? {
-        let is_used = records::services(&record).iter().any(|name| name.starts_with(&prefix));
-        if is_used && record.node_id != migration.info.node_id {
-            output::line(format!("  {}", records::describe(&record)))?;
-            names.push(record.name);
+        let is_own = journal.volumes.contains(&record.name)
+            || record.users.iter().any(|user| user.service.starts_with(&prefix));
+        if is_own && !record.node_id.is_empty() && record.node_id != migration.info.node_id {
+            lines.push(format!("{}: all changes on node {}", record.name, record.node_name));
         }
     }
-    if names.is_empty() {
-        output::line("  (none)")?;
-    }
-    Ok(())
+    Ok(lines)
 }
 
 /// Describes what was modified after `since`. A copy keeps the original's modification times.
