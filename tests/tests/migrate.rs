@@ -9,6 +9,7 @@ use shoal_tests::{Agent, Dockerd, Output, busybox_root, skip, until};
 const PROJECT: &str = "services:
   db:
     image: app:1
+    entrypoint: ['']
     command: httpd -f -h /data
     stop_grace_period: 0s
     restart: always

@@ -47,6 +47,8 @@ pub(super) fn read(
         ..ContainerSpec::default()
     };
     if let Some(words) = words(section, "entrypoint") {
+        // As in Docker, `[""]` clears the image's entrypoint.
+        let words = if words == [""] { Vec::new() } else { words };
         (spec.command, spec.set_command) = (words, true);
     }
     if let Some(words) = words(section, "command") {

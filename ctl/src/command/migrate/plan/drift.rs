@@ -75,11 +75,8 @@ fn settings(container: &Container, image: &Value, spec: &ServiceSpec) -> Vec<Str
     });
     keys.extend(labels.map(|(key, _)| format!("labels.{key}")));
 
-    let mut entrypoint =
+    let entrypoint =
         if own.overrides_command() { own.command.clone() } else { strings(&image["Entrypoint"]) };
-    if entrypoint == [""] {
-        entrypoint.clear();
-    }
     let args = if own.overrides_args() || !own.command.is_empty() {
         own.args.clone()
     } else {
