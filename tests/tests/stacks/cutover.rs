@@ -5,6 +5,7 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 
 use futures_util::stream;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1;
 use shoal_rpc::client::Client;
 use shoal_tests::{Agent, api_client, skip, until};
@@ -84,7 +85,8 @@ async fn a_stack_starts_closed_on_copied_volumes_and_opens_without_a_restart() {
     sync(&mut client, &agent.dir().join("named"), named).await;
     let slot =
         v1::SlotMount { service: "app_web".into(), slot: 1, target: "/www/anonymous/".into() };
-    let anonymous = v1::SyncVolumeRequest { slot: Some(slot), ..Default::default() };
+    let labels = [(STACK_LABEL.to_owned(), stack())].into();
+    let anonymous = v1::SyncVolumeRequest { slot: Some(slot), labels, ..Default::default() };
     sync(&mut client, &agent.dir().join("anonymous"), anonymous).await;
     let cutover = Some(v1::StackCutover { node_id });
     let request = v1::DeployStackRequest { spec, cutover, ..Default::default() };

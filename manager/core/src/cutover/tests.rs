@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use shoal_proto::PROTOCOL_VERSION;
-use shoal_proto::v1::ClusterState;
+use shoal_proto::v1::{ClusterState, NodeRole, VolumeCopy};
+use shoal_proto::{NodeId, PROTOCOL_VERSION};
 
 use super::*;
 use crate::control_loops::Control;
@@ -47,15 +47,39 @@ fn a_deploy_neither_opens_nor_closes_an_existing_stack() {
     deploy(cluster, None).unwrap();
 }
 
-#[test]
-fn a_closed_stack_runs_on_its_node() {
-    let cluster = &mut cluster_at(PROTOCOL_VERSION);
-    deploy(cluster, Some(2)).unwrap();
+/// Returns the node of each task once the control loops have run.
+fn placements(cluster: &mut Cluster) -> Vec<Option<NodeId>> {
     for _ in 0..5 {
         let control =
             cluster.with(|store, context| Control::new(store).run(store, Duration::ZERO, context));
         cluster.apply(control.changes);
     }
-    let nodes: Vec<_> = cluster.store.tasks().map(|task| task.node).collect();
-    assert_eq!(nodes, [Some(node(2).id); 3]);
+    cluster.store.tasks().map(|task| task.node).collect()
+}
+
+#[test]
+fn a_closed_stack_runs_on_its_node() {
+    let cluster = &mut cluster_at(PROTOCOL_VERSION);
+    deploy(cluster, Some(2)).unwrap();
+    assert_eq!(placements(cluster), [Some(node(2).id); 3]);
+}
+
+#[test]
+fn waiting_volumes_attract_their_slots_and_exclude_other_stacks() {
+    for (owner, role, expected) in [
+        ("app", NodeRole::Manager, 3),
+        ("other", NodeRole::Manager, 0),
+        ("app", NodeRole::Worker, 1),
+    ] {
+        let (mut cluster, mut holder) = (cluster_at(PROTOCOL_VERSION), node(2));
+        holder.spec.set_role(role);
+        for service in ["a", "b", "c"] {
+            let copy = VolumeCopy { stack: owner.to_owned(), ..VolumeCopy::default() };
+            holder.description.volumes.insert(format!("app_{service}.1-0123456789abcdef"), copy);
+        }
+        cluster.put(holder);
+        deploy(&mut cluster, None).unwrap();
+        let nodes = placements(&mut cluster).into_iter().map(Option::unwrap);
+        assert_eq!(nodes.filter(|id| *id == node(2).id).count(), expected, "{owner} on a {role:?}");
+    }
 }

@@ -191,6 +191,12 @@ impl Store {
         nodes.filter_map(move |node| Some((node, node.copy(name)?)))
     }
 
+    /// Returns the names with the given prefix under which nodes have reported copies.
+    pub(crate) fn copy_names<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        let following = self.volume_index.copies.range(prefix.to_owned()..);
+        following.map(|(name, _)| name.as_str()).take_while(move |name| name.starts_with(prefix))
+    }
+
     /// Returns the node of the host that has, or once had, the given node ID.
     #[must_use]
     pub fn host(&self, id: &str) -> Option<&Arc<Node>> {

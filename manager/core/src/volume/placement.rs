@@ -1,6 +1,7 @@
 //! Determines the nodes on which a task finds its data.
 
 mod host_path;
+mod migrated;
 mod named;
 
 use std::collections::BTreeSet;
@@ -87,8 +88,16 @@ pub(crate) struct Request<'a> {
 /// Returns the requirements of a task's mounts, or the reason why the task must wait.
 pub(crate) fn for_task(store: &Store, task: &Task) -> Result<Vec<Requirement>, Unavailable> {
     let Some(service) = store.service(task.service) else { return Ok(Vec::new()) };
-    Request { store, service, spec: &task.spec, slot: task.slot, pinned_node: task.pinned_node }
-        .requirements()
+    let request = Request {
+        store,
+        service,
+        spec: &task.spec,
+        slot: task.slot,
+        pinned_node: task.pinned_node,
+    };
+    let mut all = request.requirements()?;
+    all.extend(migrated::requirements(store, service, task));
+    Ok(all)
 }
 
 impl Request<'_> {

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use futures_util::StreamExt;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::v1::{SyncVolumeRequest, SyncVolumeResponse};
 use tokio::sync::mpsc;
 
@@ -74,6 +75,10 @@ fn destination(request: &SyncVolumeRequest) -> Result<(String, Option<String>), 
     let Some(mount) = &request.slot else { return Ok((request.name.clone(), None)) };
     if !request.name.is_empty() {
         return Err(OpError::Invalid("name and slot cannot both be set".to_owned()));
+    }
+    // The scheduler lets only this stack's tasks reach the volume.
+    if !request.labels.contains_key(STACK_LABEL) {
+        return Err(OpError::Invalid(format!("a volume for a slot needs the label {STACK_LABEL}")));
     }
     let target = container::clean(absolute("slot.target", &mount.target)?).display().to_string();
     Ok((Volumes::slot_volume(&mount.service, mount.slot, &target), Some(target)))

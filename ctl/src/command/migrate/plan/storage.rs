@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use shoal_proto::spec::label::STACK_LABEL;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::spec::volume;
 use shoal_proto::v1::{CreateVolumeRequest, SlotMount, StackSpec, SyncVolumeRequest};
@@ -50,6 +51,7 @@ pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
             labels.insert(PROJECT_LABEL.to_owned(), stack.name.clone());
             let slot = slots.get(name).filter(|_| declared.is_none()).cloned();
             if let Some(SlotMount { service, slot, target }) = &slot {
+                labels.insert(STACK_LABEL.to_owned(), stack.name.clone());
                 labels.insert(MOUNT_LABEL.to_owned(), format!("{target} in {service}.{slot}"));
             }
             let copy = SyncVolumeRequest {
