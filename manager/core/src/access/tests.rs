@@ -162,6 +162,7 @@ fn backup_repository_and_subnet_need_grants() {
     let mut spec = stack_spec("a", &["web"]);
     spec.networks[0].spec.get_or_insert_default().subnet = "192.168.7.0/24".into();
     assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
+    cluster.put(crate::testing::edge_cluster(&[]));
     let mut routed = stack_spec("a", &["web"]);
     routed.networks[0]
         .spec
