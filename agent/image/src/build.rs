@@ -365,6 +365,25 @@ impl ImageStore {
         list.await
     }
 
+    /// Removes only the unused context mirrors if `contexts` is set, and otherwise only the unused
+    /// cache mounts. Returns the removed IDs and the number of bytes freed.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a directory cannot be read or moved.
+    pub async fn prune_build_dirs(
+        &self,
+        options: PruneSteps,
+        contexts: bool,
+    ) -> Result<(Vec<String>, u64), ImageError> {
+        self.blocking("the build cache", move |store| {
+            let mut dirs = store.cached_dirs()?;
+            dirs.retain(|dir| dir.is_context == contexts);
+            store.prune_dirs(dirs, options.until, options.keep_bytes)
+        })
+        .await
+    }
+
     /// Removes cached build steps, and also cache mounts if `dirs` is set. Entries in use are
     /// kept. Returns the removed IDs and the number of bytes freed.
     ///

@@ -10981,7 +10981,7 @@ impl ::prost::Name for ListBuildCacheResponse {
         "/shoal.v1.ListBuildCacheResponse".into()
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneBuildCacheRequest {
     /// Also remove recently used entries and cache mounts.
     #[prost(bool, tag = "1")]
@@ -10992,6 +10992,9 @@ pub struct PruneBuildCacheRequest {
     /// Stop pruning once the cache is no larger than this many bytes.
     #[prost(uint64, tag = "3")]
     pub keep_bytes: u64,
+    /// Only remove entries with this `BuildCacheEntry.kind`. Implies `all`.
+    #[prost(string, tag = "75")]
+    pub kind: ::prost::alloc::string::String,
 }
 impl ::prost::Name for PruneBuildCacheRequest {
     const NAME: &'static str = "PruneBuildCacheRequest";

@@ -84,6 +84,9 @@ registry() {
     docker login -u ann -p pass "$REGISTRY"
     docker build --push -t "$name" --metadata-file meta --cache-to "$name:cache" .
     docker rmi "$name" "$name:cache"
+    printf 'FROM busybox\nRUN --mount=type=cache,target=/c touch /c/f' | docker build -
+    prints true docker builder prune -f --filter type=exec.cachemount
+    same "$(docker buildx du --verbose | grep -c exec.cachemount)" 0
     prints 'COPY f' docker buildx du --verbose
     prints true docker buildx prune -af
     prints CACHED docker build --cache-from "$name:cache" .

@@ -14,6 +14,7 @@ use super::messages::worker::{
     UsageRecord, Version, Worker,
 };
 use super::unsupported;
+use crate::build::{CACHE_TYPES, cache_kind};
 use crate::images::short_digest;
 
 /// The address that buildx substitutes for `host-gateway`. The real address depends on the step's
@@ -45,8 +46,8 @@ pub(super) async fn disk_usage(
     mut client: Client,
     request: DiskUsageRequest,
 ) -> Result<DiskUsageResponse, Status> {
-    refuse_filters(&request.filters)?;
-    let mut records = records(&mut client).await?;
+    let kind = selected_kind(&request.filters)?;
+    let mut records = records(&mut client, &kind).await?;
     if let Some(cutoff) = cutoff(request.min_age_nanos) {
         records.retain(|record| record.last_used_at.is_none_or(|used| system_time(&used) < cutoff));
     }
@@ -58,12 +59,13 @@ pub(super) async fn prune(
     mut client: Client,
     request: PruneRequest,
 ) -> Result<Vec<UsageRecord>, Status> {
-    refuse_filters(&request.filters)?;
+    let kind = selected_kind(&request.filters)?;
     if request.min_free_space > 0 {
         return Err(unsupported("--min-free-space", "use --max-used-space"));
     }
-    let before = records(&mut client).await?;
+    let before = records(&mut client, &kind).await?;
     let request = PruneBuildCacheRequest {
+        kind,
         all: request.all,
         until: cutoff(request.keep_nanos).map(timestamp),
         keep_bytes: request.reserved_space.max(request.max_used_space).try_into().unwrap_or(0),
@@ -75,28 +77,28 @@ pub(super) async fn prune(
     Ok(removed.iter().filter_map(|id| before.remove(&short_digest(id))).collect())
 }
 
-fn refuse_filters(filters: &[String]) -> Result<(), Status> {
-    match filters.iter().find(|filter| !filter.is_empty()) {
-        Some(filter) => Err(unsupported(&format!("the filter {filter}"), "use --filter until=")),
-        None => Ok(()),
+fn selected_kind(filters: &[String]) -> Result<String, Status> {
+    let mut types = Vec::new();
+    for filter in filters.iter().filter(|filter| !filter.is_empty()) {
+        let refusal = || unsupported(&format!("the filter {filter}"), "filter by type or until");
+        types.push(filter.strip_prefix("type==").ok_or_else(refusal)?.to_owned());
     }
+    cache_kind(&types).map_err(|error| Status::invalid_argument(error.message))
 }
 
 fn cutoff(age_nanos: i64) -> Option<SystemTime> {
     (age_nanos > 0).then(|| SystemTime::now() - Duration::from_nanos(age_nanos.unsigned_abs()))
 }
 
-async fn records(client: &mut Client) -> Result<Vec<UsageRecord>, Status> {
+async fn records(client: &mut Client, kind: &str) -> Result<Vec<UsageRecord>, Status> {
     let listed = client.builds.list_build_cache(ListBuildCacheRequest {}).await?;
-    Ok(listed.into_inner().entries.into_iter().map(record).collect())
+    let entries = listed.into_inner().entries.into_iter();
+    Ok(entries.filter(|entry| kind.is_empty() || entry.kind == kind).map(record).collect())
 }
 
 fn record(entry: BuildCacheEntry) -> UsageRecord {
-    let record_type = match entry.kind.as_str() {
-        "mount" => "exec.cachemount",
-        "source" => "source.local",
-        _ => "regular",
-    };
+    let known = CACHE_TYPES.iter().find(|(_, kind)| *kind == entry.kind);
+    let record_type = known.map_or("regular", |(name, _)| *name);
     UsageRecord {
         id: entry.id,
         mutable: entry.kind != "step",

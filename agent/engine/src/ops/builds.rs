@@ -172,14 +172,20 @@ impl BuildOps {
         &self,
         request: PruneBuildCacheRequest,
     ) -> Result<PruneBuildCacheResponse, OpError> {
-        let PruneBuildCacheRequest { all, until, keep_bytes } = request;
+        let PruneBuildCacheRequest { all, until, keep_bytes, kind } = request;
+        let all = all || !kind.is_empty();
         // `system prune` frees all of the node's caches with this call.
-        let is_unfiltered = until.is_none() && keep_bytes == 0;
+        let is_unfiltered = until.is_none() && keep_bytes == 0 && kind.is_empty();
         let copies = if is_unfiltered { self.node.local_copies.prune().await } else { 0 };
         let default_cutoff = || SystemTime::now().checked_sub(CACHE_RETENTION).filter(|_| !all);
         let until = until.as_ref().map(system_time).or_else(default_cutoff);
-        let pruned =
-            self.node.images.prune_build_cache(PruneSteps { until, keep_bytes }, all).await;
+        let (images, options) = (&self.node.images, PruneSteps { until, keep_bytes });
+        let pruned = match kind.as_str() {
+            "" => images.prune_build_cache(options, all).await,
+            "step" => images.prune_build_cache(options, false).await,
+            "mount" | "source" => images.prune_build_dirs(options, kind == "source").await,
+            _ => return Err(OpError::Invalid(format!("unknown kind of build cache {kind:?}"))),
+        };
         let (removed, freed_bytes) = pruned.map_err(|error| OpError::Failed(error.to_string()))?;
         Ok(PruneBuildCacheResponse { removed, freed_bytes: freed_bytes + copies })
     }

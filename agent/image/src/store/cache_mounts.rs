@@ -265,7 +265,7 @@ impl Inner {
         self.prune_dirs(dirs, None, 0).map_or(0, |(_, freed)| freed)
     }
 
-    fn prune_dirs(
+    pub(crate) fn prune_dirs(
         &self,
         dirs: Vec<CachedDir>,
         until: Option<SystemTime>,

@@ -85,6 +85,7 @@ pub(in crate::command) async fn remove_unused(
         all: args.all,
         until: args.filter,
         keep_bytes: args.reserved_space.0,
+        kind: String::new(),
     };
     let pruned = client.builds.prune_build_cache(request).await?.into_inner();
     print_deleted("build cache objects", &pruned.removed)?;
