@@ -15,6 +15,8 @@ changed_file() {
     prints CACHED docker build --iidfile id --metadata-file meta -t app .
     id=$(docker inspect -f '{{.Id}}' app)
     same "$(cat id) $(docker build -q .)" "$id $id"; grep "$id" meta
+    printf 'FROM app\nRUN true' >Dockerfile; id=$(docker build -q .); same "$(docker build -q .)" "$id"
+    same "$(docker inspect -f '{{.Created}}' app "$id" | uniq | wc -l)" 2
     same "$(docker ps -aq)" ''
 }
 

@@ -95,7 +95,8 @@ fn output(
             }
             "tar" => return Err(unsupported(&option, "export an archive and extract it")),
             "registry.insecure" => {
-                return Err(unsupported(&option, "list the registry as insecure in agent.toml"));
+                warnings
+                    .push(format!("{option} has no effect: agent.toml lists insecure registries"));
             }
             _ if key.starts_with("annotation") => {
                 // dockerd's default image store drops them too, so CI jobs pass them everywhere.

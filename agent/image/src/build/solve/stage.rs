@@ -231,9 +231,10 @@ impl<'a> StageBuilder<'a> {
             return Err(instruction.location.error(message).into());
         }
         self.files = self.files.after(&done.id, done.layer);
-        // A step without changes may not be cached, so a timestamp would give every build a
-        // different image ID.
-        let created = has_layer.then_some(done.created);
+        // Except for RUN, a step without changes may not be cached, so a timestamp would give every
+        // build a different image ID.
+        let is_run = matches!(instruction.kind, Kind::Run(_));
+        let created = (has_layer || is_run).then_some(done.created);
         self.history.push(HistoryEntry::Built { created_by, created, has_layer });
         Ok(())
     }
