@@ -61,7 +61,7 @@ pub(super) enum Outcome {
     AlreadyMigrated,
 }
 
-/// What a return to Docker has to reverse.
+/// The changes that a return to Docker has to reverse.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
     may_have_stack: bool,
