@@ -36,7 +36,7 @@ pub(crate) use port::find_agent_port;
 #[cfg(test)]
 pub(crate) use port::publish;
 pub use port::{PortInUse, find_port_conflict};
-pub(crate) use subnet::{SHARED_SUBNET_LABEL, SubnetAllocation, shares_subnet};
+pub(crate) use subnet::{SubnetAllocation, shares_subnet};
 
 /// Name of the default network for services that belong to no stack and specify no network.
 pub(crate) const DEFAULT_NETWORK: &str = "cluster";

@@ -403,7 +403,8 @@ mod tests {
             ("172.20.0.0/24", "true", false),
         ] {
             let mut spec = spec("app", subnet, "");
-            spec.labels.insert(allocator::SHARED_SUBNET_LABEL.to_owned(), label.to_owned());
+            spec.labels
+                .insert(shoal_proto::spec::label::SHARED_SUBNET_LABEL.to_owned(), label.to_owned());
             let (created, _) =
                 cluster.propose(|store, context, changes| create(store, spec, context, changes));
             assert_eq!(created.is_ok(), is_allowed, "{subnet} {label}");

@@ -21005,7 +21005,7 @@ pub struct SyncVolumeRequest {
     /// Makes the copy an anonymous volume of a service.
     #[prost(message, optional, tag = "3")]
     pub slot: ::core::option::Option<SlotMount>,
-    /// Labels of the new volume.
+    /// Labels of the new volume. With `slot`, "com.docker.stack.namespace" must name the stack.
     #[prost(btree_map = "string, string", tag = "4")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,

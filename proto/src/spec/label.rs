@@ -8,6 +8,9 @@ pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 pub const CLONE_CONFINED_LABEL: &str = "shoal.clone.confined";
 /// A service with this label, set to its clone's name, keeps its privileges and devices.
 pub const CLONE_HOST_ACCESS_LABEL: &str = "shoal.clone.host-access";
+/// Label that lets a network have the same subnet as a host route, such as that of the idle bridge
+/// which a migration leaves in Docker.
+pub const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
 
 /// Returns whether `labels` match a `NAME` or `NAME=VALUE` selector.
 #[must_use]

@@ -218,7 +218,7 @@ impl Policy<'_> {
         }
         self.check_fields(spec).map_err(|denied| denied.within("network", &spec.name))?;
         if crate::allocator::shares_subnet(spec) {
-            let label = crate::allocator::SHARED_SUBNET_LABEL;
+            let label = shoal_proto::spec::label::SHARED_SUBNET_LABEL;
             return Err(Denied::Admin {
                 subject: format!("network {}: the label {label}", spec.name),
             });

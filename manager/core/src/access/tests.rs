@@ -176,7 +176,7 @@ fn backup_repository_and_subnet_need_grants() {
     deploy_as_admin(cluster, stack_spec("a", &["web"]));
     assert_needs(cluster, &spec, "subnet=192.168.7.0/24");
     let labels = &mut spec.networks[0].spec.get_or_insert_default().labels;
-    labels.insert(crate::allocator::SHARED_SUBNET_LABEL.into(), "true".into());
+    labels.insert(shoal_proto::spec::label::SHARED_SUBNET_LABEL.into(), "true".into());
     assert_eq!(try_deploy(cluster, &spec, &["subnet=192.168.7.0/24"]), "denied");
 }
 

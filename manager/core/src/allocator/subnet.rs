@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use shoal_proto::NodeId;
 use shoal_proto::net::dual_stack;
+use shoal_proto::spec::label::SHARED_SUBNET_LABEL;
 use shoal_proto::v1::{NetworkSpec, NodeState};
 
 use super::error::SubnetError;
@@ -26,10 +27,6 @@ const PREFIX_LENGTH: u8 = 22;
 /// Preferred prefix length of the default network shared by services outside stacks. Falls back to
 /// `PREFIX_LENGTH`.
 const SHARED_PREFIX_LENGTH: u8 = 16;
-
-/// Label that lets a network have the same subnet as a host route, such as that of the idle bridge
-/// which a migration leaves in Docker.
-pub(crate) const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
 
 /// Returns whether the network has the [`SHARED_SUBNET_LABEL`].
 pub(crate) fn shares_subnet(spec: &NetworkSpec) -> bool {

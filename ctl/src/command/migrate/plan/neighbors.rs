@@ -5,15 +5,13 @@ use std::path::Path;
 
 use ipnet::IpNet;
 use serde_json::Value;
+use shoal_proto::spec::label::SHARED_SUBNET_LABEL;
 use shoal_proto::spec::pinning::is_system_path;
 use shoal_proto::v1::StackSpec;
 
 use super::{Facts, Plan, abridge, specs};
 use crate::command::migrate::container::{Container, DockerMount};
 use crate::command::migrate::docker::{items, text};
-
-/// The network label that makes the managers accept a host route to the same subnet.
-const SHARED_SUBNET_LABEL: &str = "shoal.shared-subnet";
 
 pub(super) fn check(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
     check_networks(facts, stack, plan);
