@@ -16,6 +16,9 @@ const PROJECT: &str = "services:
     ports: ['8080:80']
     volumes: ['data:/data', /anonymous]
     networks: {default: {ipv4_address: 172.28.0.5}}
+    secrets: [key]
+secrets:
+  key: {file: key.txt}
 networks:
   default: {external: true, name: shop_default}
 volumes:
@@ -45,6 +48,7 @@ fn project_moves_with_its_data_and_returns_on_undo() {
         || until("the port serves", || agent.host.get_from_outside(8080, "/old"), Option::is_some);
     busybox_root(&agent.dir().join("root"));
     let file = agent.file("compose.yaml", PROJECT);
+    fs::write(agent.dir().join("key.txt"), "key").unwrap();
     let files = format!("project.config_files={file}");
     let labels = ["project=shop", "service=db", "oneoff=False", "project.working_dir=$PWD", &files];
     let labels = labels.map(|label| format!("-l com.docker.compose.{label}")).join(" ");
@@ -53,6 +57,7 @@ fn project_moves_with_its_data_and_returns_on_undo() {
         "tar -cC root . | docker import - app:1
          docker network create --subnet 172.28.0.0/24 shop_default
          docker run -d --name shop-db-1 {labels} --restart always -p 8080:80 -v shop_data:/data \
+           -v $PWD/key.txt:/run/secrets/key:ro \
            -v /anonymous --network shop_default --ip 172.28.0.5 app:1 httpd -f -h /data
          docker exec shop-db-1 sh -c 'printf named >/data/old; printf anonymous >/anonymous/old'
          tar -c compose.yaml | docker import - app:1"
@@ -63,8 +68,12 @@ fn project_moves_with_its_data_and_returns_on_undo() {
     assert!(
         agent.expect_exit(1, &["migrate", "--docker-host", &own]).stderr.contains("Shoal's own")
     );
-    fs::write(&file, PROJECT.replace("8080", "8081")).unwrap();
-    assert!(migrate(1, &["--dry-run", "shop"]).stdout.contains("its container in ports"));
+    fs::write(&file, PROJECT.replace("8080", "8081").replace("key.txt", "/etc/passwd")).unwrap();
+    let plan = migrate(1, &["--dry-run", "shop"]).stdout;
+    assert!(
+        plan.contains("its container in ports") && plan.contains("config key is new"),
+        "{plan}"
+    );
     fs::write(&file, PROJECT).unwrap();
     assert_eq!(state(), "running always\n");
 

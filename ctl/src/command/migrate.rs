@@ -14,6 +14,7 @@ mod listeners;
 mod machine;
 mod originals;
 mod plan;
+mod secrets_configs;
 mod steps;
 mod survey;
 mod undo;

@@ -13,11 +13,12 @@ use shoal_tests::{Output, serial_guard};
 fn kill_at(lab: &MigrationLab, step: &str, flags: &[&str]) {
     let mut ctl = lab.migrate_command(flags).stderr(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(ctl.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let mut lines = lines.inspect(|line| eprintln!("{line}"));
+    let mut seen = Vec::new();
+    let mut lines = lines.inspect(|line| seen.push(line.clone()));
     let is_reached = lines.any(|line| line.starts_with(step));
     ctl.kill().unwrap();
     ctl.wait().unwrap();
-    assert!(is_reached, "the migration ended before {step:?}");
+    assert!(is_reached, "the migration ended before {step:?}: {seen:#?}");
 }
 
 #[test]

@@ -69,7 +69,7 @@ impl Facts {
     }
 
     /// Returns a service's containers in the order of their slots.
-    fn replicas(&self, service: &str) -> Vec<&Container> {
+    pub(super) fn replicas(&self, service: &str) -> Vec<&Container> {
         let mut replicas: Vec<_> = self.own.iter().filter(|one| one.service() == service).collect();
         replicas.sort_by_key(|one| {
             (!self.should_run(one), one.compose_label("container-number").parse::<u64>().ok())
@@ -173,7 +173,7 @@ impl Plan {
 }
 
 /// Returns each service's name in the compose file, and its spec.
-fn specs(stack: &StackSpec) -> impl Iterator<Item = (&str, &ServiceSpec)> {
+pub(super) fn specs(stack: &StackSpec) -> impl Iterator<Item = (&str, &ServiceSpec)> {
     stack.services.iter().filter_map(|one| Some((one.name.as_str(), one.spec.as_ref()?)))
 }
 

@@ -20,7 +20,7 @@ use super::journal::{Journal, Phase};
 use super::machine::{Engines, StackState};
 use super::plan::{Facts, Plan};
 use super::steps::Migration;
-use super::{autostart, images, volumes};
+use super::{autostart, images, secrets_configs, volumes};
 use crate::command::stack::{ComposeOrigin, LoadedStack, deploy_error};
 use crate::command::volume::records;
 use crate::ui::output;
@@ -87,6 +87,8 @@ pub(super) async fn run(
         .collect();
     let jobs = autostart::find(Path::new("/"), &autostart::Project { name: project, dir, objects });
     plan.risks.extend(jobs);
+    plan.risks
+        .extend(secrets_configs::changed(&migration.docker, &facts, &loaded.stack.spec).await);
     measure(migration, &facts, &mut plan).await?;
     match migration.stack_state().await? {
         StackState::Absent => simulate(migration, &loaded, &mut plan).await?,

@@ -116,7 +116,7 @@ fn check_networks(facts: &Facts, stack: &mut StackSpec, plan: &mut Plan) {
             let findings = if is_in_use { &mut plan.risks } else { &mut plan.warnings };
             findings.push(format!(
                 "network {name} is shared with {}; containers in Docker and in Shoal cannot reach \
-                 each other through it",
+                 each other through it until all of them have moved",
                 abridge(&members)
             ));
         }
