@@ -77,7 +77,7 @@ fn project_moves_with_its_data_and_returns_on_undo() {
     fs::write(&file, PROJECT).unwrap();
     assert_eq!(state(), "running always\n");
 
-    migrate(0, &["--yes", "shop"]);
+    assert!(migrate(0, &["--yes", "shop"]).stdout.contains("key.txt is copied as a secret"));
     assert_eq!(state(), "exited no\n");
     serves();
     assert!(migrate(0, &["shop"]).stdout.contains("already migrated"));

@@ -40,7 +40,7 @@ pub(super) async fn run(
             output::line("  (none)")?;
         }
         output::lines(
-            "So are writes that the services still hold in memory.\n\
+            "Writes that the services still hold in memory are also left behind.\n\
              Shoal keeps these volumes; read them with \"ctl volume export\".\n\
              Bind mounts on this host and network volumes keep their writes.\n\
              Files outside volumes, and anonymous volumes added since then, are deleted with the stack.",

@@ -16,8 +16,20 @@ use crate::command::volume::records;
 pub(super) fn select(facts: &Facts, stack: &StackSpec, plan: &mut Plan) {
     let slots = anonymous_volumes(facts, stack);
     let mounts = || facts.own.iter().flat_map(|container| container.mounts());
-    let binds = mounts().filter(|mount| !mount.is_volume && !is_system_path(mount.source));
-    plan.in_place.extend(binds.map(|mount| mount.source.to_owned()));
+    for container in &facts.own {
+        let spec = specs(stack).find(|(name, _)| *name == container.service());
+        let payloads = spec.map_or(&[][..], |(_, spec)| &spec.task().container().payloads);
+        for bind in container.mounts().filter(|mount| !mount.is_volume) {
+            if payloads.iter().any(|one| one.target == bind.target) {
+                plan.warnings.push(format!(
+                    "{} is copied as a secret or config; deploy the stack again when it changes",
+                    bind.source
+                ));
+            } else if !is_system_path(bind.source) {
+                plan.in_place.insert(bind.source.to_owned());
+            }
+        }
+    }
     for found in items(&facts.volumes) {
         let name = text(&found["Name"]);
         let declared = stack.volumes.iter().find(|one| one.name == name);
