@@ -84,7 +84,7 @@ library_path() { echo "$1/usr/lib/$(uname -m)-linux-gnu"; }
 # program into target/programs/bin. The host's own copies are never used or changed.
 need_programs() {
     local home=$PWD/target/programs name file options recipe
-    local root=$home/root packages=(docker.io containerd runc tini podman conmon skopeo docker-registry
+    local root=$home/root packages=(docker.io containerd runc tini podman conmon skopeo docker-registry haproxy
         openssh-server rsyslog apparmor e2fsprogs xfsprogs wireguard-tools)
     need ssh openssh-client
     recipe=$(echo "$home" && declare -f need_programs)
@@ -94,7 +94,7 @@ need_programs() {
     [[ $(apt-cache show docker-cli 2>/dev/null) != *Filename:* ]] || packages+=(docker-cli)
     unpack "$root" "${packages[@]}"
     mkdir -p "$home/bin"
-    for name in docker dockerd containerd podman skopeo docker-registry sshd rsyslogd apparmor_parser \
+    for name in docker dockerd containerd podman skopeo docker-registry sshd rsyslogd apparmor_parser haproxy \
         mkfs.ext4 mkfs.xfs wg; do
         file=$root/usr/bin/$name options=
         [ -e "$file" ] || file=$root/usr/sbin/$name

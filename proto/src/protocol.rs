@@ -61,6 +61,8 @@ pub enum Feature {
     Cutovers,
     /// Revisions record whether they add ingress ports.
     NewPorts,
+    /// The ingress has [`crate::v1::IngressSettings::proxy_protocol`].
+    ProxyProtocol,
     /// The cluster can limit published ports and routes to [`crate::v1::EdgeNodes`].
     EdgeNodes,
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
@@ -95,6 +97,7 @@ impl Feature {
             | Self::ImagePlatforms
             | Self::Cutovers
             | Self::NewPorts
+            | Self::ProxyProtocol
             | Self::EdgeNodes
             | Self::ClusterBackups
             | Self::ImageLimits => 10,

@@ -25727,6 +25727,10 @@ pub struct IngressSettings {
     /// Addresses or CIDR ranges of the proxies whose X-Forwarded-* headers are accepted.
     #[prost(string, repeated, tag = "3")]
     pub trusted_proxies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether trusted proxies may start a connection with a PROXY protocol header, version 1 or 2. An
+    /// update that leaves it unset keeps the current value.
+    #[prost(bool, optional, tag = "100")]
+    pub proxy_protocol: ::core::option::Option<bool>,
     /// Whether to log the requests of all routes.
     #[prost(bool, tag = "4")]
     pub access_log: bool,

@@ -16,12 +16,18 @@ pub(crate) struct Update {
     /// Serve HTTPS on this port of every edge node (initially 443)
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u32).range(1..=65535))]
     https_port: Option<u32>,
-    /// Accept X-Forwarded-* headers from this address or range
+    /// Trust the load balancer at this address or range to name the client
     #[arg(long, value_name = "CIDR")]
     trusted_proxy_add: Vec<String>,
-    /// Stop accepting X-Forwarded-* headers from this address or range
+    /// Stop trusting this address or range
     #[arg(long, value_name = "CIDR")]
     trusted_proxy_rm: Vec<String>,
+    /// Accept the PROXY protocol, version 1 or 2, from trusted proxies
+    ///
+    /// Connections without a PROXY header keep working. Turn this on first, and then make the load
+    /// balancer send the header.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = parse_bool)]
+    proxy_protocol: Option<bool>,
     /// Log the requests of all routes to ingress-access.log in each node's data directory
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = parse_bool)]
     access_log: Option<bool>,
@@ -50,6 +56,7 @@ pub(super) async fn update(client: &mut Client, args: Update) -> anyhow::Result<
         http_port: args.http_port.unwrap_or(settings.http_port),
         https_port: args.https_port.unwrap_or(settings.https_port),
         access_log: args.access_log.unwrap_or(settings.access_log),
+        proxy_protocol: args.proxy_protocol,
         trusted_proxies,
     };
     let acme = AcmeSettings {
