@@ -13,6 +13,7 @@ pub mod json;
 mod recovery;
 pub(crate) mod redacted_debug;
 mod reservations;
+pub mod route_check;
 mod stack_source;
 pub(crate) mod task_state;
 pub mod time;

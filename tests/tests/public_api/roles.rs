@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const ROLES: [&str; 3] = ["viewer", "deployer", "admin"];
 
 const VIEWER: &str = "
-    GetBackupPolicy GetContainerCounters GetEngineInfo ListAlerts ListJobRuns
+    CheckRoute GetBackupPolicy GetContainerCounters GetEngineInfo ListAlerts ListJobRuns
     ContainerLogs ContainerStats DiskUsage GetCluster GetClusterStatus GetConfig GetInfo GetIngress
     GetNetwork GetNode GetNodeImpact GetNodeNetwork GetRouteTraffic GetSecret GetService GetStack
     GetUsage GetUsageHistory GetVolumeOperation GetVolumeProgress InspectContainer InspectImage

@@ -236,6 +236,7 @@ const IMAGES: &[Method] = &[
 
 const INGRESS: &[Method] = &[
     rpc("ListRoutes", Operator, Manager).viewer(),
+    rpc("CheckRoute", Operator, Manager).viewer(),
     rpc("GetIngress", Operator, Manager).viewer(),
     rpc("UpdateIngress", Operator, Leader),
     rpc("ShareHost", Operator, Leader),
