@@ -25596,6 +25596,165 @@ impl ErrorReason {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckRouteRequest {
+    /// A host name with an optional path, or an http or https URL.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// IP addresses to test instead of those in DNS. At most 16.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for CheckRouteRequest {
+    const NAME: &'static str = "CheckRouteRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckRouteRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckRouteRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckRouteResponse {
+    /// The URL that was checked.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Name of the manager that resolved the host and sent the requests.
+    #[prost(string, tag = "2")]
+    pub checked_from: ::prost::alloc::string::String,
+    /// At least one result for each step, in the order of the steps.
+    #[prost(message, repeated, tag = "3")]
+    pub results: ::prost::alloc::vec::Vec<RouteCheckResult>,
+    /// The first step with a failure. Unspecified if none has failed.
+    #[prost(enumeration = "RouteCheckStep", tag = "4")]
+    pub failed_step: i32,
+    /// The IP:PORT pairs at which the manager reached the cluster, for a test from the outside.
+    #[prost(string, repeated, tag = "5")]
+    pub endpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for CheckRouteResponse {
+    const NAME: &'static str = "CheckRouteResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.CheckRouteResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.CheckRouteResponse".into()
+    }
+}
+/// One observation of a route check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteCheckResult {
+    /// The step that it belongs to.
+    #[prost(enumeration = "RouteCheckStep", tag = "1")]
+    pub step: i32,
+    /// Its effect on requests.
+    #[prost(enumeration = "RouteCheckOutcome", tag = "2")]
+    pub outcome: i32,
+    /// What was observed.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// What to do about it, if anything. Commands are in backticks.
+    #[prost(string, tag = "4")]
+    pub next_step: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RouteCheckResult {
+    const NAME: &'static str = "RouteCheckResult";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RouteCheckResult".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RouteCheckResult".into()
+    }
+}
+/// The steps that a request passes, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteCheckStep {
+    /// No step.
+    Unspecified = 0,
+    /// The host's addresses lead to this cluster.
+    Dns = 1,
+    /// The ingress answers on its ports.
+    Ports = 2,
+    /// The host has a valid certificate.
+    Certificate = 3,
+    /// A route matches and admits requests.
+    Route = 4,
+    /// The service's tasks respond.
+    Tasks = 5,
+}
+impl RouteCheckStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROUTE_CHECK_STEP_UNSPECIFIED",
+            Self::Dns => "ROUTE_CHECK_STEP_DNS",
+            Self::Ports => "ROUTE_CHECK_STEP_PORTS",
+            Self::Certificate => "ROUTE_CHECK_STEP_CERTIFICATE",
+            Self::Route => "ROUTE_CHECK_STEP_ROUTE",
+            Self::Tasks => "ROUTE_CHECK_STEP_TASKS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_CHECK_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROUTE_CHECK_STEP_DNS" => Some(Self::Dns),
+            "ROUTE_CHECK_STEP_PORTS" => Some(Self::Ports),
+            "ROUTE_CHECK_STEP_CERTIFICATE" => Some(Self::Certificate),
+            "ROUTE_CHECK_STEP_ROUTE" => Some(Self::Route),
+            "ROUTE_CHECK_STEP_TASKS" => Some(Self::Tasks),
+            _ => None,
+        }
+    }
+}
+/// The effect of an observation on requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RouteCheckOutcome {
+    /// Not used.
+    Unspecified = 0,
+    /// Requests pass.
+    Ok = 1,
+    /// The test does not apply or could not run.
+    Skipped = 2,
+    /// Requests may fail, now or later.
+    Warning = 3,
+    /// Requests fail.
+    Failed = 4,
+}
+impl RouteCheckOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ROUTE_CHECK_OUTCOME_UNSPECIFIED",
+            Self::Ok => "ROUTE_CHECK_OUTCOME_OK",
+            Self::Skipped => "ROUTE_CHECK_OUTCOME_SKIPPED",
+            Self::Warning => "ROUTE_CHECK_OUTCOME_WARNING",
+            Self::Failed => "ROUTE_CHECK_OUTCOME_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROUTE_CHECK_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "ROUTE_CHECK_OUTCOME_OK" => Some(Self::Ok),
+            "ROUTE_CHECK_OUTCOME_SKIPPED" => Some(Self::Skipped),
+            "ROUTE_CHECK_OUTCOME_WARNING" => Some(Self::Warning),
+            "ROUTE_CHECK_OUTCOME_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRoutesRequest {
     /// Name of the stack whose routes to list. Empty for all routes.
     #[prost(string, tag = "1")]
@@ -26015,6 +26174,22 @@ pub mod ingress_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Follows a request through DNS, the ports, the certificate, the route and the tasks. Takes at
+        /// most 30 seconds. Only for admins does it connect to private addresses outside the cluster.
+        pub fn check_route(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckRouteRequest>,
+        ) -> crate::grpc::Reply<'_, super::CheckRouteResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/CheckRoute",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Returns the settings and the certificate of the internal CA.
         pub fn get_ingress(
             &mut self,
@@ -26096,6 +26271,15 @@ pub mod ingress_server {
             request: tonic::Request<super::ListRoutesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListRoutesResponse>,
+            tonic::Status,
+        >;
+        /// Follows a request through DNS, the ports, the certificate, the route and the tasks. Takes at
+        /// most 30 seconds. Only for admins does it connect to private addresses outside the cluster.
+        async fn check_route(
+            &self,
+            request: tonic::Request<super::CheckRouteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckRouteResponse>,
             tonic::Status,
         >;
         /// Returns the settings and the certificate of the internal CA.
@@ -26225,6 +26409,13 @@ pub mod ingress_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Ingress/CheckRoute" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::check_route(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Ingress/GetIngress" => {
                     call.with_message(
                         inner,
@@ -26295,6 +26486,8 @@ pub mod ingress_server {
 }
 crate::grpc::wire_message!(ListRoutesRequest);
 crate::grpc::wire_message!(ListRoutesResponse);
+crate::grpc::wire_message!(CheckRouteRequest);
+crate::grpc::wire_message!(CheckRouteResponse);
 crate::grpc::wire_message!(GetIngressRequest);
 crate::grpc::wire_message!(GetIngressResponse);
 crate::grpc::wire_message!(UpdateIngressRequest);
@@ -26452,6 +26645,9 @@ impl ::prost::Name for ProxyEndpoints {
 /// The addresses that the connections of containers may have as their source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProxyClusterAddresses {
+    /// ID of the local node, with which the proxy answers the probes of a route check.
+    #[prost(string, tag = "120")]
+    pub node_id: ::prost::alloc::string::String,
     /// IP addresses of all nodes.
     #[prost(string, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
