@@ -59,6 +59,8 @@ pub enum Feature {
     HostFindings,
     /// Stacks can have a [`crate::v1::StackCutover`].
     Cutovers,
+    /// Stacks can have [`crate::v1::Maintenance`] pages.
+    MaintenancePages,
     /// Revisions record whether they add ingress ports.
     NewPorts,
     /// The ingress has [`crate::v1::IngressSettings::proxy_protocol`].
@@ -96,6 +98,7 @@ impl Feature {
             | Self::HostFindings
             | Self::ImagePlatforms
             | Self::Cutovers
+            | Self::MaintenancePages
             | Self::NewPorts
             | Self::ProxyProtocol
             | Self::EdgeNodes

@@ -1,5 +1,8 @@
 //! Validation of the routes and settings of the HTTP(S) ingress.
 
+mod maintenance;
+mod rate_limit;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -149,6 +152,7 @@ impl HttpRoute {
         self.check_tls()?;
         check_ranges("allow", &self.allow)?;
         self.check_headers()?;
+        self.rate_limit.iter().try_for_each(crate::v1::RouteRateLimit::check)?;
         let cookie = &self.sticky_cookie;
         let is_token = cookie.is_empty() || cookie.parse::<HeaderName>().is_ok();
         require(is_token, "sticky_cookie", cookie, "a cookie name")?;

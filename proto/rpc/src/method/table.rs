@@ -239,6 +239,7 @@ const INGRESS: &[Method] = &[
     rpc("CheckRoute", Operator, Manager).viewer(),
     rpc("GetIngress", Operator, Manager).viewer(),
     rpc("UpdateIngress", Operator, Leader),
+    rpc("SetMaintenance", Operator, Leader).deployer(),
     rpc("ShareHost", Operator, Leader),
     rpc("RenewHost", Operator, Leader),
 ];
