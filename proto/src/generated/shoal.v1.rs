@@ -13470,6 +13470,12 @@ pub struct HttpRoute {
     /// Whether to log the route's requests.
     #[prost(bool, tag = "20")]
     pub access_log: bool,
+    /// Whether to compress text responses with zstd or gzip for clients that accept it.
+    #[prost(bool, tag = "116")]
+    pub compress: bool,
+    /// Limit on the requests of each client. Unlimited if unset.
+    #[prost(message, optional, tag = "117")]
+    pub rate_limit: ::core::option::Option<RouteRateLimit>,
 }
 impl ::prost::Name for HttpRoute {
     const NAME: &'static str = "HttpRoute";
@@ -13479,6 +13485,29 @@ impl ::prost::Name for HttpRoute {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/shoal.v1.HttpRoute".into()
+    }
+}
+/// How many requests each node accepts for a route from one IPv4 address or IPv6 /64 network.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteRateLimit {
+    /// Average number of requests per period, from 1 to 1,000,000.
+    #[prost(uint32, tag = "1")]
+    pub requests: u32,
+    /// Length of the period, from 1 ms to 24 hours. Defaults to 1 s.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
+    /// Number of requests that an idle client may send at once. Defaults to `requests`.
+    #[prost(uint32, optional, tag = "3")]
+    pub burst: ::core::option::Option<u32>,
+}
+impl ::prost::Name for RouteRateLimit {
+    const NAME: &'static str = "RouteRateLimit";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.RouteRateLimit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.RouteRateLimit".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -15301,6 +15330,93 @@ impl ::prost::Name for SourceBuild {
         "/shoal.v1.SourceBuild".into()
     }
 }
+/// A response with status 503 that the ingress sends in place of a stack's routes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MaintenancePage {
+    /// Text for the built-in page, up to 1 KiB. Optional.
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    /// An HTML document of up to 64 KiB that replaces the built-in page. Excludes `message`.
+    #[prost(string, tag = "2")]
+    pub html: ::prost::alloc::string::String,
+    /// Up to 64 client addresses or CIDR ranges that still reach the routes.
+    #[prost(string, repeated, tag = "3")]
+    pub bypass: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Value of the Retry-After header, up to one day. Defaults to 300.
+    #[prost(uint32, tag = "4")]
+    pub retry_after_seconds: u32,
+}
+impl ::prost::Name for MaintenancePage {
+    const NAME: &'static str = "MaintenancePage";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.MaintenancePage".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.MaintenancePage".into()
+    }
+}
+/// A maintenance page and the routes of a stack that show it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Maintenance {
+    /// Host name or wildcard, as the routes declare it. Empty for all hosts without their own entry.
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    /// The page. Unset to exempt the host from the maintenance of its whole stack.
+    #[prost(message, optional, tag = "2")]
+    pub page: ::core::option::Option<MaintenancePage>,
+}
+impl ::prost::Name for Maintenance {
+    const NAME: &'static str = "Maintenance";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.Maintenance".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.Maintenance".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMaintenanceRequest {
+    /// Name of the stack. May be empty if only one stack routes `host`.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Host name or wildcard. Empty for all present and future routes of the stack.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// The page to show. Unset to end the maintenance.
+    #[prost(message, optional, tag = "3")]
+    pub page: ::core::option::Option<MaintenancePage>,
+}
+impl ::prost::Name for SetMaintenanceRequest {
+    const NAME: &'static str = "SetMaintenanceRequest";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetMaintenanceRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetMaintenanceRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMaintenanceResponse {
+    /// Public URLs of the selected routes, sorted.
+    #[prost(string, repeated, tag = "1")]
+    pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Ways in which requests may still reach the services, or still get the page.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for SetMaintenanceResponse {
+    const NAME: &'static str = "SetMaintenanceResponse";
+    const PACKAGE: &'static str = "shoal.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "shoal.v1.SetMaintenanceResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/shoal.v1.SetMaintenanceResponse".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StackService {
     /// Name in the compose file.
@@ -15462,6 +15578,9 @@ pub struct Stack {
     /// Set while the stack's published ports and routes are closed.
     #[prost(message, optional, tag = "96")]
     pub cutover: ::core::option::Option<StackCutover>,
+    /// The maintenance pages of the stack's routes, ordered by host. Deploys do not change them.
+    #[prost(message, repeated, tag = "116")]
+    pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
 }
 impl ::prost::Name for Stack {
     const NAME: &'static str = "Stack";
@@ -25461,6 +25580,9 @@ pub struct ServiceFrontend {
     /// Whether the published ports and routes forward no traffic; see Stack.cutover.
     #[prost(bool, tag = "96")]
     pub closed: bool,
+    /// The entries of Stack.maintenance that concern `routes`.
+    #[prost(message, repeated, tag = "116")]
+    pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
 }
 impl ::prost::Name for ServiceFrontend {
     const NAME: &'static str = "ServiceFrontend";
@@ -25828,6 +25950,9 @@ pub struct RouteStatus {
     /// Whether the nodes have yet to report if the tasks listen on the route's port.
     #[prost(bool, tag = "10")]
     pub port_check_pending: bool,
+    /// Whether the route shows a maintenance page.
+    #[prost(bool, tag = "116")]
+    pub maintenance: bool,
 }
 impl ::prost::Name for RouteStatus {
     const NAME: &'static str = "RouteStatus";
@@ -26220,6 +26345,21 @@ pub mod ingress_client {
             );
             crate::grpc::client::Connection(&mut self.inner).message(call)
         }
+        /// Turns a maintenance page on or off, and waits up to 10 seconds for the nodes to apply that.
+        pub fn set_maintenance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetMaintenanceRequest>,
+        ) -> crate::grpc::Reply<'_, super::SetMaintenanceResponse>
+        where
+            T: Send,
+            T::Future: Send,
+        {
+            let call = crate::grpc::client::Call::with_message(
+                "/shoal.v1.Ingress/SetMaintenance",
+                request.into_request(),
+            );
+            crate::grpc::client::Connection(&mut self.inner).message(call)
+        }
         /// Sets the stacks that may route a host together.
         pub fn share_host(
             &mut self,
@@ -26296,6 +26436,14 @@ pub mod ingress_server {
             request: tonic::Request<super::UpdateIngressRequest>,
         ) -> std::result::Result<
             tonic::Response<super::UpdateIngressResponse>,
+            tonic::Status,
+        >;
+        /// Turns a maintenance page on or off, and waits up to 10 seconds for the nodes to apply that.
+        async fn set_maintenance(
+            &self,
+            request: tonic::Request<super::SetMaintenanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMaintenanceResponse>,
             tonic::Status,
         >;
         /// Sets the stacks that may route a host together.
@@ -26430,6 +26578,13 @@ pub mod ingress_server {
                         Responses::message,
                     )
                 }
+                "/shoal.v1.Ingress/SetMaintenance" => {
+                    call.with_message(
+                        inner,
+                        |s, r| T::set_maintenance(s, r),
+                        Responses::message,
+                    )
+                }
                 "/shoal.v1.Ingress/ShareHost" => {
                     call.with_message(
                         inner,
@@ -26492,6 +26647,8 @@ crate::grpc::wire_message!(GetIngressRequest);
 crate::grpc::wire_message!(GetIngressResponse);
 crate::grpc::wire_message!(UpdateIngressRequest);
 crate::grpc::wire_message!(UpdateIngressResponse);
+crate::grpc::wire_message!(SetMaintenanceRequest);
+crate::grpc::wire_message!(SetMaintenanceResponse);
 crate::grpc::wire_message!(ShareHostRequest);
 crate::grpc::wire_message!(ShareHostResponse);
 crate::grpc::wire_message!(RenewHostRequest);
@@ -26615,6 +26772,8 @@ pub struct ProxyRoutes {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    #[prost(message, repeated, tag = "116")]
+    pub maintenance: ::prost::alloc::vec::Vec<Maintenance>,
 }
 impl ::prost::Name for ProxyRoutes {
     const NAME: &'static str = "ProxyRoutes";
