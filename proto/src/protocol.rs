@@ -67,6 +67,8 @@ pub enum Feature {
     ProxyProtocol,
     /// The cluster can limit published ports and routes to [`crate::v1::EdgeNodes`].
     EdgeNodes,
+    /// The cluster can have [`crate::v1::FloatingAddress`]es.
+    FloatingAddresses,
     /// The cluster has a backup policy and an instance, and an operation can pause, back up and
     /// restore several volumes.
     ClusterBackups,
@@ -102,6 +104,7 @@ impl Feature {
             | Self::NewPorts
             | Self::ProxyProtocol
             | Self::EdgeNodes
+            | Self::FloatingAddresses
             | Self::ClusterBackups
             | Self::ImageLimits => 10,
         };
